@@ -62,26 +62,26 @@ pub mod version;
 /// }
 /// ```
 pub mod binary {
-    pub use aegis_updates_core::base::digest::{Digest, Malformed as MalformedDigest};
-    pub use aegis_updates_core::base::duration::Millis;
-    pub use aegis_updates_core::base::failure::Class as FailureClass;
-    pub use aegis_updates_core::plans::origins::{NotAllowed, Origins};
+    pub use aegis_updates_model::base::digest::{Digest, Malformed as MalformedDigest};
+    pub use aegis_updates_model::base::duration::Millis;
+    pub use aegis_updates_model::base::failure::Class as FailureClass;
+    pub use aegis_updates_model::plans::origins::{NotAllowed, Origins};
     // Not exported as `Error`, which would be ambiguous for callers that also glob-import
     // `orchestrator` or `maintenance`.
-    pub use aegis_updates_host::binary::Error as BinaryError;
-    pub use aegis_updates_host::binary::disk_space::SpaceShortage;
-    pub use aegis_updates_host::binary::fetch::download::Downloaded;
-    pub use aegis_updates_host::binary::fetch::fetch_error::FetchError;
-    pub use aegis_updates_host::binary::fetch::origin::Origin;
-    pub use aegis_updates_host::binary::install::backup::Backup;
-    pub use aegis_updates_host::binary::stage::Staged;
-    pub use aegis_updates_host::binary::{
+    pub use aegis_updates_host_os::installation::install::Install;
+    pub use aegis_updates_host_os::storage::files::Error as FileError;
+    pub use aegis_updates_host_os::storage::space::DiskSpace;
+    pub use aegis_updates_host_release::binary::Error as BinaryError;
+    pub use aegis_updates_host_release::binary::disk_space::SpaceShortage;
+    pub use aegis_updates_host_release::binary::fetch::download::Downloaded;
+    pub use aegis_updates_host_release::binary::fetch::fetch_error::FetchError;
+    pub use aegis_updates_host_release::binary::fetch::origin::Origin;
+    pub use aegis_updates_host_release::binary::install::backup::Backup;
+    pub use aegis_updates_host_release::binary::stage::Staged;
+    pub use aegis_updates_host_release::binary::{
         Applied, ArchiveFault, Client, FetchConfig, Limits, Prepared, Running, apply_binary,
         backup_current_binary, download_binary, prepare, stage_binary, verify_sha256,
     };
-    pub use aegis_updates_host::installation::install::Install;
-    pub use aegis_updates_host::storage::files::Error as FileError;
-    pub use aegis_updates_host::storage::space::DiskSpace;
 }
 
 /// Probes a database's Aegis-style `/health` endpoint, with the same code that the daemon uses.
@@ -95,9 +95,9 @@ pub mod binary {
 /// }
 /// ```
 pub mod health {
-    pub use aegis_updates_core::base::failure::Class as FailureClass;
-    pub use aegis_updates_host::adapter::HealthSample;
     pub use aegis_updates_host::availability::health::{
         Error as HealthError, HealthCheck, check_node_health, wait_for_healthy,
     };
+    pub use aegis_updates_host_database::adapter::HealthSample;
+    pub use aegis_updates_model::base::failure::Class as FailureClass;
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_api::member::Consistency;
-use aegis_updates_core::base::address::{host_and_port, redact_url};
-use aegis_updates_host::daemons::DEFAULT_SOCKET;
+use aegis_updates_host_os::daemons::DEFAULT_SOCKET;
+use aegis_updates_model::base::address::{host_and_port, redact_url};
 
 pub use self::selection::CONTROL_SOCKET_VARIABLE;
 pub(crate) use self::selection::Selector;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::daemons::{Daemon, DatabasePaths, list_configs, read_daemon};
+use aegis_updates_host_os::daemons::{Daemon, DatabasePaths, list_configs, read_daemon};
 
 use crate::error::Error;
 

@@ -7,10 +7,10 @@ use aegis_updates_api::policies::Evaluate;
 use aegis_updates_api::problem::Problem;
 use aegis_updates_api::releases::Activation;
 pub use aegis_updates_api::releases::{ActivationDecision, ActivationReason};
-pub use aegis_updates_core::plans::window::Window;
-pub use aegis_updates_core::policy::{
+pub use aegis_updates_cluster::policy::{
     Candidate as ActivationCandidate, Decision, Policy as ActivationPolicy, Reason,
 };
+pub use aegis_updates_model::plans::window::Window;
 
 use super::{ActivationScope, Error, OtaManager};
 

@@ -32,10 +32,10 @@ use aegis_updates_api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotStatus, Snapshots, StateSnapshotResponse,
 };
 pub use aegis_updates_api::upgrades::UpgradeProgress;
+use aegis_updates_cluster::snapshots::SnapshotLimits;
 /// A SHA-256 digest, such as that of the cluster state.
-pub use aegis_updates_core::base::digest::Digest as Hash32;
-use aegis_updates_core::base::ids::SnapshotId;
-use aegis_updates_core::snapshots::SnapshotLimits;
+pub use aegis_updates_model::base::digest::Digest as Hash32;
+use aegis_updates_model::base::ids::SnapshotId;
 pub use evaluator::{
     ActivationCandidate, ActivationDecision, ActivationPolicy, ActivationReason, ActivationReport,
     Decision, OtaPolicyEvaluator, Reason, Window,

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::{CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse};
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::NodeName;
 /// What happens to clients' in-flight work when a node is drained.
-pub use aegis_updates_core::plans::deadlines::InFlight as InFlightIncompatibilityAction;
-use aegis_updates_core::plans::spec::Kind;
+pub use aegis_updates_model::plans::deadlines::InFlight as InFlightIncompatibilityAction;
+use aegis_updates_model::plans::spec::Kind;
 use serde_json::json;
 
 use super::Error;

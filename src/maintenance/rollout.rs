@@ -5,11 +5,11 @@ use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::scopes::{ScopeResponse, SelectNodes};
 use aegis_updates_api::upgrades::{UpgradeProgress, open_plans};
-pub use aegis_updates_core::base::failure::Class as FailureClass;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::plans::strategy::OnNodeFailure;
-pub use aegis_updates_core::scopes::RollbackPreference;
-pub use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
+pub use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
+pub use aegis_updates_model::base::failure::Class as FailureClass;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::strategy::OnNodeFailure;
+pub use aegis_updates_model::scopes::RollbackPreference;
 
 use super::{ActivationScope, Error, MaintenanceService};
 

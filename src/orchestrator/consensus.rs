@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::quorum_math::majority;
+use aegis_updates_model::base::quorum_math::majority;
 
 use super::{ClusterNode, Error, UpdateOrchestrator};
 

@@ -1,10 +1,10 @@
 //! Tests that a cluster-state backup restores whole, at the largest size that the limits allow.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::limits::{CACHE_FLOORS_MAX, CACHE_KEY_LENGTH_MAX, TOKENS_MAX};
-use aegis_updates_core::base::version::{Cluster, Supported};
-use aegis_updates_core::state_machine::commands::RaiseVersion;
+use aegis_updates_cluster::state_machine::commands::RaiseVersion;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::limits::{CACHE_FLOORS_MAX, CACHE_KEY_LENGTH_MAX, TOKENS_MAX};
+use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_testbed::in_process::fixtures::{node_name, submission, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
 use aegis_updates_testbed::support::wait::wait_until;

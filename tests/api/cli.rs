@@ -9,10 +9,10 @@ use std::io::{BufRead as _, BufReader, Read as _};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::InvalidateCache;
+use aegis_updates_cluster::state_machine::commands::InvalidateCache;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_testbed::in_process::fixtures::{secret_of, spec, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use aegis_updates_testbed::support::programs::assert_contains;

@@ -10,23 +10,23 @@
 //! `permitted` (its host has also been allowed to act). In the last two, `node-2` holds a slot.
 //! `ME` is the leader's member ID.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::{
-    METADATA_SIZE_MAX, PENDING_PLANS_MAX, REASON_LENGTH_MAX, REQUEST_KEYS_MAX,
-    REQUEST_KEYS_PER_PRINCIPAL_MAX, TOKENS_MAX,
-};
-use aegis_updates_core::base::version::{Cluster, Supported};
-use aegis_updates_core::fleet::observation::{Database, Notice, Report};
-use aegis_updates_core::plans::spec::Release;
-use aegis_updates_core::plans::strategy::{OnQuorumLoss, Strategy};
-use aegis_updates_core::releases::quarantine::Revocation;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     Change, ChangeSettings, ClearDrift, Command, CreateToken, JoinCluster, OpenMembership,
     QuarantineRelease, RaiseVersion, RecordQuorumLoss, TrustRepository,
 };
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::{
+    METADATA_SIZE_MAX, PENDING_PLANS_MAX, REASON_LENGTH_MAX, REQUEST_KEYS_MAX,
+    REQUEST_KEYS_PER_PRINCIPAL_MAX, TOKENS_MAX,
+};
+use aegis_updates_model::base::version::{Cluster, Supported};
+use aegis_updates_model::fleet::observation::{Database, Notice, Report};
+use aegis_updates_model::plans::spec::Release;
+use aegis_updates_model::plans::strategy::{OnQuorumLoss, Strategy};
+use aegis_updates_model::releases::quarantine::Revocation;
 use aegis_updates_testbed::in_process::fixtures::{
     PLAN, healthy_database, join_token, joiner, keyed_submission, node_name, repository, secret_of,
     spec, submission, token,

@@ -2,9 +2,9 @@
 //! joining with a build that does not support it, and finalizing when it is already current. The
 //! tests run against a real, in-process member (`Rig`).
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::version::{Cluster, Supported};
-use aegis_updates_core::state_machine::refusal::{Refusal, UnsupportedMember};
+use aegis_updates_cluster::state_machine::refusal::{Refusal, UnsupportedMember};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_server::control::peers::wire::JoinResponse;
 use aegis_updates_server::control::service::WriteError;
 use aegis_updates_testbed::in_process::fixtures::{join_token, joiner, node_name};

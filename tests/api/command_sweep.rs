@@ -7,27 +7,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates_core::data::status::{LossCause, LostData};
-use aegis_updates_core::fleet::ca_rotation;
-use aegis_updates_core::fleet::ca_rotation::Phase;
-use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{
-    Database, IntentResult, Notice, Observation, Rejoin, Report,
-};
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::apply::apply;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::apply::apply;
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, AdvanceCaRotation, ArmNode, CancelPlan, Change, Command, FailNode, Grant,
     HandleUnreachable, OpenMembership, OpenTerm, PausePlan, Purpose, RecordBackup,
     RecordHandoffFailure, RecordNoReturn, RecordNotified, RecordQuorumLoss, RecordUnreachable,
     RecoverCluster, RevertNode, RollBackPlan, RollBackRevoked, RollNewest, Tick, UpdateAddresses,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{ClusterMeta, State};
-use aegis_updates_core::state_machine::submission::Position;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{ClusterMeta, State};
+use aegis_updates_cluster::state_machine::submission::Position;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_model::data::status::{LossCause, LostData};
+use aegis_updates_model::fleet::ca_rotation;
+use aegis_updates_model::fleet::ca_rotation::Phase;
+use aegis_updates_model::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates_model::fleet::observation::{
+    Database, IntentResult, Notice, Observation, Rejoin, Report,
+};
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::in_process::fixtures::{
     PLAN, healthy_database, node_name, old_binary, submission,
 };

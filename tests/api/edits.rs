@@ -5,9 +5,9 @@
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
 //! runs it.
 
-use aegis_updates_core::base::limits::LABELS_MAX;
-use aegis_updates_core::plans::spec::Spec;
-use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_model::base::limits::LABELS_MAX;
+use aegis_updates_model::plans::spec::Spec;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_testbed::in_process::fixtures::spec;
 use aegis_updates_testbed::in_process::rig::Rig;
 use serde_json::{Value, json};

@@ -4,12 +4,12 @@
 //! The tests run a real, in-process member (`Rig`), whose ID is `ME`. `Rig::fingerprint` is a
 //! digest of its cluster state and audit log.
 
-use aegis_updates_core::base::limits::{PENDING_EXPIRY, PENDING_PLANS_MAX};
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{ClearDrift, Command, ExecutePlan};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_cluster::state_machine::commands::{ClearDrift, Command, ExecutePlan};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::submission::Submission;
+use aegis_updates_model::base::limits::{PENDING_EXPIRY, PENDING_PLANS_MAX};
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_server::control::service::Unavailable;
 use aegis_updates_server::http::error::unavailable_code;
 use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name, spec, submission};

@@ -7,18 +7,20 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::decision::decide::decide;
-use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{Database, IntentResult, Observation, Rejoin, Report};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::decision::decide::decide;
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, CancelPlan, ChangeSettings, Command, ExecutePlan, Tick,
 };
-use aegis_updates_core::state_machine::snapshots::blocking_snapshot;
+use aegis_updates_cluster::state_machine::snapshots::blocking_snapshot;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
+use aegis_updates_model::fleet::observation::{
+    Database, IntentResult, Observation, Rejoin, Report,
+};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_server::control::service::StatusService as _;
 use aegis_updates_server::control::snapshots;

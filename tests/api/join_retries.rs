@@ -1,13 +1,13 @@
 //! Tests that a join yields a certificate only for the admitted key and address, and only while its
 //! token is valid.
 
-use aegis_updates_core::access::token::REUSABLE_PREFIX;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::version::{Cluster, Supported};
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     Command, JoinCluster, RaiseVersion, RevokeToken,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_model::access::token::REUSABLE_PREFIX;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_raft::network::PeerIdentity;
 use aegis_updates_raft::pki::{Request, public_key_hash};
 use aegis_updates_server::control::peers::wire::{JoinRequest, JoinResponse};

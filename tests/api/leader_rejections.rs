@@ -4,13 +4,13 @@
 //! Each function is named for the rejection that it triggers. It returns a `Rig` and an encoded
 //! entry. `main.rs` appends the entry to that member's log and checks the rejection.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     CloseMembership, Command, CreateToken, Grant, OpenTerm, RevokeToken, Tick,
 };
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_testbed::in_process::fixtures::submission;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};

@@ -9,7 +9,7 @@
 
 use std::process::{Command, Stdio};
 
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_raft::network::request_join;
 use aegis_updates_raft::pki::{Authority, fingerprint};
 use aegis_updates_server::control::peers::client::PeerCallError;

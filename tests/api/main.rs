@@ -38,7 +38,7 @@ mod state_snapshots;
 mod test_peer;
 mod watchers;
 
-use aegis_updates_core::state_machine::refusal::{Audience, Refusal};
+use aegis_updates_cluster::state_machine::refusal::{Audience, Refusal};
 use aegis_updates_server::http::rejection_status;
 use aegis_updates_testbed::in_process::rig::Rig;
 use aegis_updates_testbed::in_process::{fixtures, rig};
@@ -282,9 +282,9 @@ fn snake_case(variant: &str) -> String {
 /// journal and pauses the active plan.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn broken_invariant_records_alarm_and_pauses_plan() {
-    use aegis_updates_core::fleet::observation::{IntentResult, Report};
-    use aegis_updates_core::journal::fact::Fact;
-    use aegis_updates_core::state_machine::commands::Command;
+    use aegis_updates_cluster::journal::fact::Fact;
+    use aegis_updates_cluster::state_machine::commands::Command;
+    use aegis_updates_model::fleet::observation::{IntentResult, Report};
 
     // The nodes report `Staged` without first reporting their rollback target. The grant, which is
     // the leader's decision to update a node, requires that target.

@@ -9,20 +9,20 @@
 //! steps. `Rig::granted` stops after the grant for the second node, and `Rig::permitted` after its
 //! drain permit.
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::{GRANT_AGE_MAX, NODES_MAX};
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{IntentResult, Notice, Observation, Report};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, Command, JoinCluster, PausePlan, RevertNode, Tick,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::submission::Submission;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::{GRANT_AGE_MAX, NODES_MAX};
+use aegis_updates_model::base::version::Supported;
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
+use aegis_updates_model::fleet::observation::{IntentResult, Notice, Observation, Report};
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{Request, fingerprint};
 use aegis_updates_server::control::peers::wire::{

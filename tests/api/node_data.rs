@@ -2,13 +2,13 @@
 //! data-directory copies. The CLI binary runs against a real, in-process member (`Rig`), whose host
 //! has the copies `c-1` and `c-2`.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::version::{Cluster, Supported};
-use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_core::data::status::{LossCause, LostData};
-use aegis_updates_core::fleet::observation::{Notice, Report};
-use aegis_updates_core::state_machine::commands::RaiseVersion;
+use aegis_updates_cluster::state_machine::commands::RaiseVersion;
 use aegis_updates_host::cluster_link::{ClusterLink as _, ProposalError};
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::version::{Cluster, Supported};
+use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::data::status::{LossCause, LostData};
+use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_server::control::agent_link::AgentLink;
 use aegis_updates_server::control::notifier::message::message;
 use aegis_updates_server::control::peers::{client, wire};

@@ -7,12 +7,12 @@
 //! group of nodes, and a cutover is a roll of one scope. A hold blocks rolls until it expires or is
 //! released.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{HoldRolls, RecordUnreachable};
-use aegis_updates_core::state_machine::hold_gates;
+use aegis_updates_cluster::state_machine::commands::{HoldRolls, RecordUnreachable};
+use aegis_updates_cluster::state_machine::hold_gates;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TEST_BINARY};
 use serde_json::{Value, json};

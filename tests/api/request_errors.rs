@@ -4,9 +4,9 @@
 //! process. A `Kind` without a case does not compile. The last test covers the valid forms of
 //! `max_unavailable`, the number of nodes that a plan may update at a time.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{Command, TrustRepository};
+use aegis_updates_cluster::state_machine::commands::{Command, TrustRepository};
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_server::http::error_kind::Kind;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_testbed::in_process::fixtures::{repository, secret_of, spec};

@@ -6,13 +6,13 @@
 //! whose first plan is `PLAN` (`p-1`).
 
 use aegis_updates_api::plan::Plan;
-use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::fleet::observation::{Database, IntentResult, Report};
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, CancelPlan, Command, ExecutePlan, RollBackPlan,
 };
+use aegis_updates_model::fleet::intent::PermitKind;
+use aegis_updates_model::fleet::observation::{Database, IntentResult, Report};
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name, old_binary, spec};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 

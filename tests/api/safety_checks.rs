@@ -4,9 +4,9 @@
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
 //! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`.
 
-use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{AdvanceEpoch, InvalidateCache};
+use aegis_updates_cluster::state_machine::commands::{AdvanceEpoch, InvalidateCache};
+use aegis_updates_model::fleet::intent::PermitKind;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_server::control::peers::wire::PermitRequest;
 use aegis_updates_testbed::in_process::fixtures::{node_name, old_binary};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};

@@ -6,20 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{MemberId, PlanId, SnapshotId};
-use aegis_updates_core::base::version;
-use aegis_updates_core::plans::deadlines::Deadlines;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::Direction;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::releases::distribution::SharingPolicy;
-use aegis_updates_core::releases::quarantine::Revocation;
-use aegis_updates_core::scopes::Scope;
-use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_cluster::state_machine::commands::{
     AbortSnapshot, AcknowledgeLoss, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change,
     ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan,
     HoldRolls, InheritNode, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp,
@@ -29,6 +17,18 @@ use aegis_updates_core::state_machine::commands::{
     RotateToken, ScheduleRolls, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
     UpdateMetadata,
 };
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{MemberId, PlanId, SnapshotId};
+use aegis_updates_model::base::version;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::Direction;
+use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::releases::distribution::SharingPolicy;
+use aegis_updates_model::releases::quarantine::Revocation;
+use aegis_updates_model::scopes::Scope;
 use aegis_updates_testbed::chaos::harness::bootstrap::founder;
 use aegis_updates_testbed::in_process::fixtures::{
     join_token, joiner, node_name, repository, spec, token,

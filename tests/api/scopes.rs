@@ -3,7 +3,7 @@
 //! Each function is named for the rejection that it triggers. It returns a `Rig` and the request.
 //! `main.rs` sends the request over HTTP and checks the response.
 
-use aegis_updates_core::state_machine::commands::{Command, HoldRolls};
+use aegis_updates_cluster::state_machine::commands::{Command, HoldRolls};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;
 

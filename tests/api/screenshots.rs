@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::state_machine::commands::LabelNode;
+use aegis_updates_cluster::state_machine::commands::LabelNode;
+use aegis_updates_model::access::principal::Role;
 use aegis_updates_testbed::in_process::fixtures::secret_of;
 use aegis_updates_testbed::in_process::rig::ME;
 use aegis_updates_testbed::support::browser::Browser;

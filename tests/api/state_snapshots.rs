@@ -6,14 +6,14 @@
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
 //! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::ids::SnapshotId;
-use aegis_updates_core::base::limits::SNAPSHOTS_WAITING_MAX;
-use aegis_updates_core::base::version::{Cluster, Supported};
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     AbortSnapshot, ChangeSettings, Command, ProposeSnapshot, RaiseVersion,
 };
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::ids::SnapshotId;
+use aegis_updates_model::base::limits::SNAPSHOTS_WAITING_MAX;
+use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_testbed::in_process::fixtures::{node_name, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{Command, QuarantineRelease, RevokeToken};
+use aegis_updates_cluster::state_machine::commands::{Command, QuarantineRelease, RevokeToken};
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_testbed::in_process::fixtures::{PLAN, spec, submission, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use futures_util::future::join_all;

@@ -8,10 +8,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::fleet::ca_rotation::Phase;
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::fleet::ca_rotation::Phase;
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
 use aegis_updates_server::control::member_service::{Keys, MemberService};
 use aegis_updates_server::control::peers::client::PeerCallError;

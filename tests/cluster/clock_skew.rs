@@ -6,9 +6,9 @@
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::limits::CLOCK_SKEW_MAX;
-use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::CLOCK_SKEW_MAX;
+use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_raft::store::{ClockReading, HostClock, SystemClock};
 use aegis_updates_server::control::service::PlanningService as _;
 use aegis_updates_testbed::chaos::harness::helpers::healthy_sample;

@@ -5,8 +5,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aegis_updates_core::state_machine::commands::{Command, InvalidateCache};
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::commands::{Command, InvalidateCache};
+use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_server::control::service::StateService as _;
 use aegis_updates_testbed::etcd::UnmanagedEtcd;
 use http_body_util::{BodyExt, Full};

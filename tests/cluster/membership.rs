@@ -3,10 +3,10 @@
 //! addressed by index.
 
 use aegis_updates_api::member::{Consistency, Order};
-use aegis_updates_core::base::limits::QUORUM_ACK_AGE_MAX;
-use aegis_updates_core::state_machine::commands::{CloseMembership, Command};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::commands::{CloseMembership, Command};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::base::limits::QUORUM_ACK_AGE_MAX;
 use aegis_updates_server::control::service::{
     MembershipAction, MembershipService as _, StateService as _, StatusService as _, WriteError,
 };
@@ -37,8 +37,8 @@ async fn write_at_follower_is_readable_at_every_member() {
     let journal: Vec<_> = journal.iter().map(|record| (**record).clone()).collect();
     assert!(!journal.is_empty());
     assert_eq!(
-        aegis_updates_core::journal::record::first_break(
-            aegis_updates_core::state_machine::state::JournalHead::default().chain,
+        aegis_updates_cluster::journal::record::first_break(
+            aegis_updates_cluster::state_machine::state::JournalHead::default().chain,
             &journal
         ),
         None

@@ -3,11 +3,11 @@
 
 use std::sync::atomic::Ordering;
 
-use aegis_updates_core::base::limits::{IDLE_TICK_INTERVAL, QUORUM_LOSS_GRACE};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::strategy::{OnQuorumLoss, Strategy};
-use aegis_updates_core::state_machine::commands::{Command, PausePlan};
-use aegis_updates_core::state_machine::test_log::{PLAN, execute, spec};
+use aegis_updates_cluster::state_machine::commands::{Command, PausePlan};
+use aegis_updates_cluster::state_machine::test_log::{PLAN, execute, spec};
+use aegis_updates_model::base::limits::{IDLE_TICK_INTERVAL, QUORUM_LOSS_GRACE};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::strategy::{OnQuorumLoss, Strategy};
 
 use super::support::{TestCluster, create_token, eventually};
 

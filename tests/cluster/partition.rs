@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_api::member::{Consistency, StateRead};
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::service::{
     HostService as _, MembershipAction, MembershipService as _, PlanningService as _,

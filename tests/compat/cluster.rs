@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use aegis_updates_core::base::version::Supported;
+use aegis_updates_model::base::version::Supported;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
 use aegis_updates_testbed::ports::lock_path;

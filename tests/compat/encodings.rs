@@ -8,26 +8,26 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{Generation, MemberId, PlanId};
-use aegis_updates_core::base::version::{Cluster, Supported};
-use aegis_updates_core::data::status::{LossCause, LostData};
-use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
-use aegis_updates_core::plans::progress::Progress;
-use aegis_updates_core::releases::distribution::SharingPolicy;
-use aegis_updates_core::state_machine::apply::apply;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::apply::apply;
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, AcknowledgeLoss, Apply as _, Change, Command, CreateToken, FormCluster,
     OpenMembership, OpenTerm, PausePlan, PublishPolicy, RaiseVersion, RecordNoReturn, Settings,
     Tick,
 };
-use aegis_updates_core::state_machine::state::{ClusterMeta, State};
-use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
-use aegis_updates_core::state_machine::{persistence, table};
-use aegis_updates_core::statements::Baseline;
+use aegis_updates_cluster::state_machine::state::{ClusterMeta, State};
+use aegis_updates_cluster::state_machine::submission::{Position, RequestKey, Submission};
+use aegis_updates_cluster::state_machine::{persistence, table};
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{Generation, MemberId, PlanId};
+use aegis_updates_model::base::version::{Cluster, Supported};
+use aegis_updates_model::data::status::{LossCause, LostData};
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
+use aegis_updates_model::fleet::observation::{Database, Notice, Observation, Report};
+use aegis_updates_model::plans::progress::Progress;
+use aegis_updates_model::releases::distribution::SharingPolicy;
+use aegis_updates_model::statements::Baseline;
 use aegis_updates_server::control::machine::encode_submission;
 use serde::Serialize;
 use serde::de::DeserializeOwned;

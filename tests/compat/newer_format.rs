@@ -7,7 +7,7 @@
 use std::fs;
 use std::process::Output;
 
-use aegis_updates_core::base::base64::Base64;
+use aegis_updates_model::base::base64::Base64;
 use aegis_updates_testbed::api::Api;
 use serde_json::{Value, json};
 

@@ -6,7 +6,7 @@
 
 use std::fs;
 
-use aegis_updates_core::state_machine::persistence;
+use aegis_updates_cluster::state_machine::persistence;
 use aegis_updates_raft::pki::{self, Authority, Credentials};
 use rocksdb::{DB, IteratorMode, Options};
 use serde_json::{Value, json};

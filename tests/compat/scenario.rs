@@ -8,7 +8,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::base::digest::Digest;
 use serde_json::Value;
 
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, SPARE, address};

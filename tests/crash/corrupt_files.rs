@@ -9,8 +9,8 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::process::proc;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
@@ -378,7 +378,7 @@ impl Rig {
         let section = RUNBOOK.split("\n## ").find(is_section);
         let section = section.ok_or_else(|| format!("the runbook has no section {anchor}"))?;
         let aside = tempfile::tempdir_in(self.cluster.directory()).unwrap();
-        let marker = aegis_updates_host::installation::marker::path(&self.host().install_path());
+        let marker = aegis_updates_host_os::installation::marker::path(&self.host().install_path());
         let variables = [
             ("FILE", file),
             ("ASIDE", aside.path()),
@@ -583,7 +583,7 @@ fn damage(path: &Path, harm: Harm, position: (usize, usize)) {
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
-    let mut paths = aegis_updates_host::storage::files::entries(directory).unwrap_or_default();
+    let mut paths = aegis_updates_host_os::storage::files::entries(directory).unwrap_or_default();
     paths.sort();
     paths
 }

@@ -1,7 +1,7 @@
 //! Helpers for the crash tests: look up a host, and start a plan for a single node.
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Release;

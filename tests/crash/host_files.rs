@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::binary::probe::Probe;
-use aegis_updates_host::binary::{
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_release::binary::probe::Probe;
+use aegis_updates_host_release::binary::{
     Client, FetchConfig, Limits, Running, apply_binary, backup_current_binary, download_binary,
     has_durable_backup, is_durably_installed, prepare, prepared, stage_binary, verify_sha256,
 };
-use aegis_updates_host::process::lock::ExecutorLock;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::origins::Origins;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 
 /// How long to wait for the host's lock. A trial run of the new binary (the probe) may hold it

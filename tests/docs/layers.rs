@@ -16,7 +16,7 @@ fn uses(source: &str, module: &str) -> bool {
 
 fn files_that_use(path: &Path, module: &str) -> Vec<String> {
     // These tests check each decision together with its advice.
-    if path.ends_with("core/src/decision/tests") {
+    if path.ends_with("cluster/src/decision/tests") {
         return Vec::new();
     }
     if path.is_dir() {
@@ -42,17 +42,11 @@ fn lower_layers_do_not_import_higher_ones() {
     let daemon = ["protection", "executor", "agent"];
     for (directory, forbidden) in [
         ("crates/host/src/helper", &daemon[..]),
-        ("crates/host/src/adapter", &daemon),
-        ("crates/host/src/copies", &daemon),
-        ("crates/host/src/process", &["binary"]),
-        ("crates/host/src/binary", &["agent"]),
         ("crates/host/src/protection", &["agent"]),
-        ("crates/core/src/data", &["host_machine", "advice"]),
-        ("crates/core/src/decision", &["advice"]),
-        ("crates/core/src/state_machine", &["advice"]),
-        ("crates/core/src/host_machine", &["advice"]),
-        ("crates/core/src/releases", &["decision", "advice"]),
-        ("crates/core/src/plans", &["data", "advice"]),
+        ("crates/node/src/data", &["host_machine"]),
+        ("crates/cluster/src/decision", &["advice"]),
+        ("crates/cluster/src/state_machine", &["advice"]),
+        ("crates/model/src/plans", &["data"]),
     ] {
         for module in forbidden {
             let files = files_that_use(&crate::root().join(directory), module);
@@ -62,17 +56,16 @@ fn lower_layers_do_not_import_higher_ones() {
 }
 
 /// Each layer of `data`, with the names under which `data` exports its modules.
-const DATA_LAYERS: [&[&str]; 5] = [
-    &["values"],
+const DATA_LAYERS: [&[&str]; 4] = [
     &["records"],
     &["evidence", "data::outage", "data::replication"],
-    &["decision", "data::fence"],
+    &["decision", "crate::data::fence"],
     &["procedure", "data::host"],
 ];
 
 #[test]
 fn data_layers_import_in_one_direction() {
-    let data = crate::root().join("crates/core/src/data");
+    let data = crate::root().join("crates/node/src/data");
     // Only `mod.rs` is outside the layers.
     assert_eq!(data.read_dir().unwrap().count(), DATA_LAYERS.len() + 1);
     for (index, layer) in DATA_LAYERS.iter().enumerate() {
@@ -85,8 +78,13 @@ fn data_layers_import_in_one_direction() {
 
 #[test]
 fn files_of_a_data_layer_form_no_cycle() {
-    for layer in DATA_LAYERS {
-        let directory = crate::root().join("crates/core/src/data").join(layer[0]);
+    let layers = DATA_LAYERS.map(|layer| format!("crates/node/src/data/{}", layer[0]));
+    for layer in layers
+        .iter()
+        .map(String::as_str)
+        .chain(["crates/model/src/data"])
+    {
+        let directory = crate::root().join(layer);
         let mut sources = BTreeMap::new();
         for path in directory.read_dir().unwrap().map(|it| it.unwrap().path()) {
             if path.is_file() {

@@ -1,8 +1,8 @@
 //! Checks that the diagrams in `docs/internals/state-machines.md` match the transition tables in
 //! the code.
 
-use aegis_updates_core::plans::{plan, progress};
-use aegis_updates_core::state_machine::scope_status;
+use aegis_updates_cluster::state_machine::scope_status;
+use aegis_updates_model::plans::{plan, progress};
 
 /// Transitions as `(from, event, to)`.
 type Edges = [(&'static str, &'static str, &'static str)];

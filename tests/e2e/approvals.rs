@@ -9,9 +9,9 @@ use std::process::Output;
 use std::time::Duration;
 
 use aegis_updates_api::scopes::ScopeKind;
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
-use aegis_updates_host::trust::keys;
+use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_host_release::trust::keys;
+use aegis_updates_model::base::base64::Base64;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};

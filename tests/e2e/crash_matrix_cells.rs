@@ -6,7 +6,7 @@
 use std::fmt;
 use std::ops::RangeInclusive;
 
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::plans::progress::Step;
 
 /// The Raft role of the daemon on the host that is updated and crashed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::future::ready;
 use std::time::Duration;
 
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::process::ProcessInstance;
 use aegis_updates_testbed::stage;

@@ -8,9 +8,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_fail_point::RAFT_SNAPSHOT_EVERY_ENV;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Recipe;

@@ -10,12 +10,12 @@
 use std::fs;
 use std::path::PathBuf;
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_core::plans::strategy::OnNodeFailure::{Pause, RollbackAll};
-use aegis_updates_core::state_machine::scope_status::Transition;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::scope_status::Transition;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
+use aegis_updates_model::plans::strategy::OnNodeFailure::{Pause, RollbackAll};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::releases::Recipe;

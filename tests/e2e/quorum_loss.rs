@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::observations::Health;
 use aegis_updates_testbed::observer::Observer;

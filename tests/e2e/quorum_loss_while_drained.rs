@@ -1,9 +1,9 @@
 //! Tests a loss of quorum while a node is drained but has no restart permit yet. Its host returns
 //! it to rotation and never stops its database.
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::limits::PERMIT_WAIT;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::limits::PERMIT_WAIT;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;

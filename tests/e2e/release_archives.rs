@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::cluster::Options;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::releases::Recipe;

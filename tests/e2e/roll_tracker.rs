@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};

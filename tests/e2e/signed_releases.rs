@@ -6,7 +6,7 @@
 //! the metadata file that lists its trusted keys. "it loses writes" is the reason that
 //! `SignedRepository::revoke` gives.
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;

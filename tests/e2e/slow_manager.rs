@@ -3,8 +3,8 @@
 
 use std::process::Stdio;
 
-use aegis_updates_core::base::limits::PROBE_AGE_MAX;
-use aegis_updates_host::process::proc;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_model::base::limits::PROBE_AGE_MAX;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage::{self, FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};

@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::load::{self, Outcome};

@@ -1,10 +1,10 @@
 //! Valid inputs for the fuzz targets, collected from runs of the deterministic cluster simulator
 //! (`World`): Raft log entries, cluster states and ledgers.
 
-use aegis_updates_core::host_machine::Ledger;
-use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_cluster::state_machine::apply::{apply, apply_first_of_term, apply_membership};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::{Position, Submission};
+use aegis_updates_node::host_machine::Ledger;
 use aegis_updates_testbed::simulation::config::WorldConfig;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;

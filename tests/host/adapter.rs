@@ -6,14 +6,16 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_host::adapter::aegis::{Aegis, Credentials, Settings};
-use aegis_updates_host::adapter::http::Http;
-use aegis_updates_host::adapter::{Adapter, Error, Flush, Peer, PeerView, RejoinEvidence, http};
 use aegis_updates_host::availability::health;
 use aegis_updates_host::availability::health::{HealthCheck, check_node_health, wait_for_healthy};
 use aegis_updates_host::protection::launcher::Helper;
 use aegis_updates_host::protection::preview::DataPreview;
+use aegis_updates_host_database::adapter::aegis::{Aegis, Credentials, Settings};
+use aegis_updates_host_database::adapter::http::Http;
+use aegis_updates_host_database::adapter::{
+    Adapter, Error, Flush, Peer, PeerView, RejoinEvidence, http,
+};
+use aegis_updates_model::base::failure::Class;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};

@@ -11,11 +11,11 @@ use std::fs;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use aegis_updates_core::releases::certificate::{Certificate, pre_auth_encoding};
-use aegis_updates_core::releases::enclave;
-use aegis_updates_core::releases::manifest::Manifest;
-use aegis_updates_host::binary::FetchConfig;
-use aegis_updates_host::trust::keys::{attest, certify, keygen, signature};
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_release::trust::keys::{attest, certify, keygen, signature};
+use aegis_updates_model::releases::certificate::{Certificate, pre_auth_encoding};
+use aegis_updates_model::releases::enclave;
+use aegis_updates_model::releases::manifest::Manifest;
 use aegis_updates_testbed::support::programs::assert_contains;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

@@ -13,14 +13,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::host_machine::LaunchConfig;
-use aegis_updates_host::binary::{
+use aegis_updates_host::supervisor::{DesiredState, write_allowlist};
+use aegis_updates_host_managers::{Error, ProcessManager, active_clients};
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_release::binary::{
     Applied, Running as Source, apply_binary, backup_current_binary, prepare,
 };
-use aegis_updates_host::process::{Error, ProcessManager, active_clients, proc};
-use aegis_updates_host::supervisor::{DesiredState, write_allowlist};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_node::host_machine::LaunchConfig;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::programs::Mount;

@@ -4,11 +4,11 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::copy::{CopyId, CopyKind};
-use aegis_updates_host::copies::{
+use aegis_updates_host_database::copies::{
     Change, DataDir, OwnFiles, SavedFiles, Store, StoreNote, store_paths,
 };
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::copy::{CopyId, CopyKind};
 use aegis_updates_testbed::support::prerequisites::require_root;
 
 const NOBODY: u32 = 65534;

@@ -5,13 +5,13 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_host::binary::fetch::download::Downloaded;
-use aegis_updates_host::binary::{Client, Error, FetchConfig, Limits, download_binary};
 use aegis_updates_host::executor::peer_fetch;
 use aegis_updates_host::executor::peer_fetch::FetchTarget;
+use aegis_updates_host_release::binary::fetch::download::Downloaded;
+use aegis_updates_host_release::binary::{Client, Error, FetchConfig, Limits, download_binary};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 use aegis_updates_testbed::support::paced_clock::pace_clock;
 

@@ -14,22 +14,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::host_machine::{
-    BinarySource, Effect, EffectOutput, Failure, FailureKind, Ledger,
-};
 use aegis_updates_host::agent::effects::HostEffects;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host::process::lock::ExecutorLock;
-use aegis_updates_host::storage::digests::DigestCache;
-use aegis_updates_host::supervisor::BuiltinManager;
-use aegis_updates_host::supervisor::Settings;
-use aegis_updates_host::system::boot_clock;
-use aegis_updates_host::trust::Keyring;
+use aegis_updates_host::supervisor::{BuiltinManager, Settings};
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_node::host_machine::{
+    BinarySource, Effect, EffectOutput, Failure, FailureKind, Ledger,
+};
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::own_process::passed_in_own_process;
 use aegis_updates_testbed::support::programs::assert_contains;

@@ -5,17 +5,17 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{Generation, NodeName, PlanId};
-use aegis_updates_core::fleet::intent::{Goal, Intent, Permit};
-use aegis_updates_core::fleet::node::ReportedResult;
-use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::AppliedState;
-use aegis_updates_core::plans::deadlines::Deadlines;
-use aegis_updates_host::adapter::Peer;
 use aegis_updates_host::cluster_link::{ClusterLink, Piece, ProposalError};
+use aegis_updates_host_database::adapter::Peer;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{Generation, NodeName, PlanId};
+use aegis_updates_model::fleet::intent::{Goal, Intent, Permit};
+use aegis_updates_model::fleet::node::ReportedResult;
+use aegis_updates_model::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_node::host_machine::AppliedState;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 

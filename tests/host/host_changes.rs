@@ -13,15 +13,16 @@ use std::os::unix::net::UnixStream;
 use std::pin::pin;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::LaunchConfig;
-use aegis_updates_host::binary::{
+use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
+use aegis_updates_host_managers::ProcessManager;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::system::session::Owner;
+use aegis_updates_host_release::binary::{
     Running as Source, apply_binary, backup_current_binary, prepare, require_writable,
 };
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::process::{ProcessManager, proc};
-use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
-use aegis_updates_host::system::session::Owner;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_node::host_machine::LaunchConfig;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::own_process::passed_in_own_process;

@@ -8,8 +8,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use aegis_updates_core::releases::platform;
-use aegis_updates_host::trust::editor::LocalRepository;
+use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_model::releases::platform;
 
 use super::threats::{NOW, RepositoryFixture, binary};
 

@@ -9,15 +9,15 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::binary::install::running::copy_running_binary;
-use aegis_updates_host::binary::{apply_binary, prepare};
-use aegis_updates_host::installation::install::Install;
-use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::identity::ProcessIdentity;
-use aegis_updates_host::process::{
-    ExternalManager, Pm2, ProcessManager, Systemd, proc, relocation,
-};
+use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
+use aegis_updates_host_managers::service::relocation;
+use aegis_updates_host_managers::{ExternalManager, Pm2, ProcessManager, Systemd};
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_release::binary::install::running::copy_running_binary;
+use aegis_updates_host_release::binary::{apply_binary, prepare};
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::programs::run_checked;

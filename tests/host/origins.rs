@@ -8,11 +8,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_host::binary::{
+use aegis_updates_host_release::binary::{
     Client, Error, FetchConfig, Limits, download_binary, published_digest,
 };
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_server::http::transport::certificate::Certificate;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 use aegis_updates_testbed::support::paced_clock::pace_clock;

@@ -10,18 +10,17 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::binary::archive::release_dirs;
-use aegis_updates_host::binary::{Running, apply_binary, backup_current_binary, prepare};
-use aegis_updates_host::installation::install::Install;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::installation::start_lock;
-use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::launch::Launch;
-use aegis_updates_host::storage::digests::DigestCache;
-use aegis_updates_host::storage::files;
 use aegis_updates_host::supervisor::log;
+use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::installation::{marker, start_lock};
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_release::binary::archive::release_dirs;
+use aegis_updates_host_release::binary::{Running, apply_binary, backup_current_binary, prepare};
+use aegis_updates_model::base::digest::Digest;
 
 const USER: u32 = 65_534;
 const CONTENT: &str = "name\nsecret\n";

@@ -1,8 +1,8 @@
 //! Seeded property tests for the parsers of durations, update windows and reported versions.
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::version::find_in;
-use aegis_updates_core::plans::window::Window;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::version::find_in;
+use aegis_updates_model::plans::window::Window;
 use aegis_updates_testbed::simulation::random::Random;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

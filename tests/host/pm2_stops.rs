@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::installation::install::Install;
-use aegis_updates_host::process::{ExternalManager, Pm2, ProcessManager as _, proc};
+use aegis_updates_host_managers::{ExternalManager, Pm2, ProcessManager as _};
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::programs::run_checked;
 use aegis_updates_testbed::support::wait::wait_until;

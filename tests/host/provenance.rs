@@ -7,12 +7,12 @@
 
 use std::fs;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::releases::certificate::{Certificate, pre_auth_encoding};
-use aegis_updates_core::releases::manifest::Manifest;
-use aegis_updates_core::releases::provenance::Provenance;
-use aegis_updates_host::binary::FetchConfig;
-use aegis_updates_host::trust::keys::signature;
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_release::trust::keys::signature;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::releases::certificate::{Certificate, pre_auth_encoding};
+use aegis_updates_model::releases::manifest::Manifest;
+use aegis_updates_model::releases::provenance::Provenance;
 use serde_json::json;
 
 use super::threats::{RepositoryFixture, binary, manifest};

@@ -7,12 +7,12 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_host::binary::archive::select_binary;
-use aegis_updates_host::binary::{
+use aegis_updates_host_release::binary::archive::select_binary;
+use aegis_updates_host_release::binary::{
     Client, Error, FetchConfig, Limits, download_binary, published_digest,
 };
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 use aegis_updates_testbed::support::paced_clock::pace_clock;

@@ -5,9 +5,9 @@
 //! `RepositoryFixture` starts with release 1.0.0 signed. Offers are ordered newest first, and
 //! `YEAR` is the validity period of new metadata.
 
-use aegis_updates_core::releases::manifest::Manifest;
-use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_host::trust::editor::LocalRepository;
+use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_model::releases::manifest::Manifest;
+use aegis_updates_model::releases::repository::Repository;
 use semver::Version;
 
 use super::threats::{NOW, RepositoryFixture, YEAR, binary, manifest};

@@ -8,11 +8,11 @@
 use std::fs;
 use std::slice::from_ref;
 
-use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_host::binary::FetchConfig;
-use aegis_updates_host::trust::Keyring;
-use aegis_updates_host::trust::editor::LocalRepository;
-use aegis_updates_host::trust::keys::keygen;
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_host_release::trust::keys::keygen;
+use aegis_updates_model::releases::repository::Repository;
 
 use super::threats::{NOW, RepositoryFixture, YEAR, binary, manifest};
 

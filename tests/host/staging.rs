@@ -3,10 +3,10 @@
 
 use std::fs;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::binary::probe::Probe;
-use aegis_updates_host::binary::{Error, stage_binary};
-use aegis_updates_host::process::lock::ExecutorLock;
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_release::binary::probe::Probe;
+use aegis_updates_host_release::binary::{Error, stage_binary};
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::releases::Recipe;
 
 fn help_probe() -> Probe {

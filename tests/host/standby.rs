@@ -3,9 +3,9 @@
 use std::fs;
 use std::sync::Arc;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::replication::Note;
-use aegis_updates_core::host_machine::DataEffect;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_node::data::replication::Note;
+use aegis_updates_node::host_machine::DataEffect;
 use aegis_updates_testbed::ports::Port;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use aegis_updates_core::fleet::observation::{Notice, Report};
-use aegis_updates_core::host_machine::{Host as Machine, Ledger};
 use aegis_updates_host::agent::driver::Driver;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host::process::lock::ExecutorLock;
-use aegis_updates_host::system::boot_clock::BootClock;
-use aegis_updates_host::trust::Keyring;
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_node::host_machine::{Host as Machine, Ledger};
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};

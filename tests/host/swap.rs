@@ -9,9 +9,11 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_host::binary::{Applied, Error, apply_binary, discard, prepare, prepared};
+use aegis_updates_host_release::binary::{
+    Applied, Error, apply_binary, discard, prepare, prepared,
+};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::failure::Class;
 use aegis_updates_testbed::support::prerequisites::require_root;
 use rustix::fs::{XattrFlags, getxattr, setxattr};
 

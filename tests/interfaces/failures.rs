@@ -4,7 +4,7 @@
 //!
 //! `tests/e2e/failure_classes.rs` covers the failures of a host or of a later step.
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::releases::Recipe;
 
 use crate::host::{Host, documents};

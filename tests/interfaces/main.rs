@@ -55,7 +55,7 @@ fn version_flag_prints_version_first_and_stored_format_last() {
     let text = String::from_utf8(output.stdout).unwrap();
     let first = concat!("aegis-updates ", env!("CARGO_PKG_VERSION"), "\n");
     assert!(text.starts_with(first), "{text}");
-    let format = aegis_updates_core::base::format::CURRENT;
+    let format = aegis_updates_model::base::format::CURRENT;
     let last = format!("\nstored format {format}\n");
     assert!(text.ends_with(&last), "{text}");
 }

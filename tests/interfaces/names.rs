@@ -6,7 +6,7 @@
 
 use std::path::Path;
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 
 use crate::manifest::{Manifest, recorded_keys};
 

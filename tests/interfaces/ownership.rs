@@ -3,7 +3,7 @@
 //! Each `Host` runs the real binary in a temporary directory. Ownership is recorded in a marker
 //! file beside the database's binary.
 
-use aegis_updates_host::installation::marker;
+use aegis_updates_host_os::installation::marker;
 
 use crate::host::Host;
 

@@ -5,11 +5,11 @@
 
 mod late_refusal;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::releases::quarantine::Cause;
-use aegis_updates_core::state_machine::commands::{RollBackPlan, SkipNode};
+use aegis_updates_cluster::state_machine::commands::{RollBackPlan, SkipNode};
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::releases::quarantine::Cause;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::data::config::{
     DataConfig, add_hazards, add_other_files, generate,

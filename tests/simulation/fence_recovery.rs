@@ -2,8 +2,8 @@
 //! protects data and `status` says so.
 
 use aegis_updates_cli::commands::status::screen;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::data::config::{DataConfig, generate};
 use aegis_updates_testbed::simulation::data::database::STORED_MODELS;

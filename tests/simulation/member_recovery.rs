@@ -2,7 +2,7 @@
 //! again. If two fail, the cluster is first recovered from the third. No older binary may start on
 //! newer data (R15), and the printed advice must then lead to a healthy cluster (R8).
 
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::simulation::data::config::generate;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;

@@ -7,18 +7,18 @@
 //! Each suggestion for the final state is tried as the first command, and each must lead there.
 
 use aegis_updates_cli::Cli;
-use aegis_updates_core::advice::attention::explain;
-use aegis_updates_core::advice::wait_reasons::{Help, Wait, WaitKind};
-use aegis_updates_core::plans::data_policy::DataPolicy;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::{Direction, Status};
-use aegis_updates_core::plans::spec::{Release, Spec};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::advice::attention::explain;
+use aegis_updates_cluster::advice::wait_reasons::{Help, Wait, WaitKind};
+use aegis_updates_cluster::state_machine::commands::{
     AcknowledgeLoss, CancelPlan, Change, ClearDrift, Command, ExecutePlan, LiftQuarantine,
     MarkNodeDown, OpenMembership, OverrideGate, RestoreBackups, ResumePlan, RetryNode,
     RollBackPlan, SkipNode,
 };
+use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::{Direction, Status};
+use aegis_updates_model::plans::spec::{Release, Spec};
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_testbed::simulation::config::add_release;
 use aegis_updates_testbed::simulation::data::other_files::Widgets;
 use aegis_updates_testbed::simulation::invariants::convergence;

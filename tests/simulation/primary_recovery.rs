@@ -2,11 +2,11 @@
 //! slowly and releases keep crashing. No daemon may cause the replicas to be overwritten (R1), a slow
 //! load must not quarantine a release (R14), and the printed advice must lead to a healthy cluster (R8).
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{MemberId, PlanId};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;

@@ -2,9 +2,9 @@
 //! stop. After the faults, an operator follows the printed advice, which must lead to a healthy
 //! cluster (R8).
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::strategy::OnQuorumLoss;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::strategy::OnQuorumLoss;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::host::Behaviour;

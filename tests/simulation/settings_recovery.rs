@@ -2,8 +2,8 @@
 //! `world::settings` checks each start (R16), and no failure that a setting caused may quarantine the
 //! release.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::plan::Status;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::data::config::{DataConfig, generate};
 use aegis_updates_testbed::simulation::data::quirks::Quirk;

@@ -20,11 +20,18 @@ pub enum Build {
 
 /// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
 /// plain release profile, so existing artifacts are reused.
-const CHECKED_PACKAGES: [&str; 9] = [
+const CHECKED_PACKAGES: [&str; 16] = [
     "aegis-updates",
     "aegis-updates-api",
-    "aegis-updates-core",
+    "aegis-updates-cluster",
+    "aegis-updates-dry-run",
     "aegis-updates-host",
+    "aegis-updates-host-database",
+    "aegis-updates-host-managers",
+    "aegis-updates-host-os",
+    "aegis-updates-host-release",
+    "aegis-updates-model",
+    "aegis-updates-node",
     "aegis-updates-raft",
     "aegis-updates-server",
     "aegis-updates-simulation",

@@ -9,14 +9,20 @@ use crate::setup::OPTIMIZE_DEPENDENCIES;
 use crate::shell::{Failure, cargo, error_at, run, succeeds};
 use crate::simulate;
 
+const PACKAGES: [&str; 4] = [
+    "aegis-updates-model",
+    "aegis-updates-cluster",
+    "aegis-updates-node",
+    "aegis-updates-dry-run",
+];
 /// The modules that contain the rules. The other pure modules mostly define types and messages,
 /// which the API and CLI tests cover.
 const DEFAULT_FILES: [&str; 5] = [
-    "crates/core/src/advice/**",
-    "crates/core/src/base/**",
-    "crates/core/src/state_machine/**",
-    "crates/core/src/decision/**",
-    "crates/core/src/host_machine/**",
+    "crates/cluster/src/advice/**",
+    "crates/model/src/base/**",
+    "crates/cluster/src/state_machine/**",
+    "crates/cluster/src/decision/**",
+    "crates/node/src/host_machine/**",
 ];
 /// How many simulation seeds run for each mutant.
 const SEEDS: &str = "60";
@@ -35,9 +41,10 @@ pub fn execute(files: &[String]) -> Result<(), Failure> {
     let mut command = cargo();
     command
         .current_dir(metadata.directory("workspace_root")?)
-        .args(["mutants", "--package", "aegis-updates-core"])
+        .arg("mutants")
+        .args(PACKAGES.map(|name| format!("--package={name}")))
         .arg("--test-package")
-        .arg(format!("aegis-updates-core,{}", simulate::PACKAGE))
+        .arg(format!("{},{}", PACKAGES.join(","), simulate::PACKAGE))
         .arg("--output")
         .arg(&directory);
     let default = DEFAULT_FILES.map(str::to_owned);

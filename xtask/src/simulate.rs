@@ -15,8 +15,11 @@ use crate::shell::{Failure, cargo, run};
 pub const PACKAGE: &str = "aegis-updates-simulation";
 
 /// Cargo arguments that optimize the two crates in which the simulation spends its time.
-pub const OPTIMIZE: [&str; 2] = [
-    "--config=profile.dev.package.aegis-updates-core.opt-level=1",
+pub const OPTIMIZE: [&str; 5] = [
+    "--config=profile.dev.package.aegis-updates-model.opt-level=1",
+    "--config=profile.dev.package.aegis-updates-cluster.opt-level=1",
+    "--config=profile.dev.package.aegis-updates-node.opt-level=1",
+    "--config=profile.dev.package.aegis-updates-dry-run.opt-level=1",
     "--config=profile.dev.package.aegis-updates-testbed.opt-level=1",
 ];
 /// The default number of seeds. No violation in 1,000 runs bounds the failure rate at about 0.3% per

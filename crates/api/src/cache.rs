@@ -3,7 +3,7 @@
 //! Each value is stored with a cache epoch, a version number that the caller chooses. An
 //! invalidation raises a key's `floor`, which is the earliest epoch that may still be served.
 
-use aegis_updates_core::base::base64::Base64;
+use aegis_updates_model::base::base64::Base64;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -11,15 +11,15 @@
 //! - `run_ms` is the replicated clock that advances only while the cluster has a quorum.
 //! - `stale_ms` is the possible age of a local read, and null after a linearizable read.
 
-use aegis_updates_core::base::address::redact_urls;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::base::version;
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::state_machine::commands::Settings;
-use aegis_updates_core::state_machine::persistence;
-use aegis_updates_core::state_machine::state::{JournalHead, State};
+use aegis_updates_cluster::state_machine::commands::Settings;
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_cluster::state_machine::state::{JournalHead, State};
+use aegis_updates_model::base::address::redact_urls;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::base::version;
+use aegis_updates_model::base::version::Supported;
+use aegis_updates_model::fleet::node::Node;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -10,12 +10,12 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::balancer_waits::BalancerWait;
-use aegis_updates_core::plans::gates::BlockedGate;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::gates::BlockedGate;
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::plans::strategy::Strategy;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

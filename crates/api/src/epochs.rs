@@ -4,8 +4,8 @@
 //! the trusted release root changes. The snapshot epoch is a separate counter that numbers the
 //! state snapshots (signed digests of the cluster state).
 
-use aegis_updates_core::access::replacement::Replacement;
-use aegis_updates_core::base::base64::Base64;
+use aegis_updates_model::access::replacement::Replacement;
+use aegis_updates_model::base::base64::Base64;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -40,7 +40,7 @@ pub mod timestamp;
 pub mod tokens;
 pub mod upgrades;
 
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::state::Reply;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

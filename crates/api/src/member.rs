@@ -5,16 +5,16 @@
 
 use std::sync::Arc;
 
-use aegis_updates_core::advice::wait::Wait;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::version;
-use aegis_updates_core::fleet::view::{Host, Liveness, Sample};
-use aegis_updates_core::forecast::Forecast;
-use aegis_updates_core::plans::gates::BlockedGate;
-use aegis_updates_core::released_text;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::advice::wait::Wait;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::version;
+use aegis_updates_model::fleet::view::{Host, Liveness, Sample};
+use aegis_updates_model::forecast::Forecast;
+use aegis_updates_model::plans::gates::BlockedGate;
+use aegis_updates_model::released_text;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

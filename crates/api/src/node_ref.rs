@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use aegis_updates_core::base::address::{host_and_port, host_of};
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_model::base::address::{host_and_port, host_of};
+use aegis_updates_model::base::ids::NodeName;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};

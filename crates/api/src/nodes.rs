@@ -12,16 +12,16 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
-use aegis_updates_core::data::status::LostData;
-use aegis_updates_core::fleet::label::Label;
-use aegis_updates_core::fleet::node;
-use aegis_updates_core::fleet::view::Remarks;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::restart::version_of;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::restart::version_of;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::fleet::label::Label;
+use aegis_updates_model::fleet::node;
+use aegis_updates_model::fleet::view::Remarks;
+use aegis_updates_model::plans::progress::Step;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

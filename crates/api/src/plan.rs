@@ -19,24 +19,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::advice::attention::check_pending_plan;
-use aegis_updates_core::base::address::redact_url;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
-use aegis_updates_core::plans::approval::{maintenance_statement, statement};
-use aegis_updates_core::plans::balancer_waits::BalancerWait;
-use aegis_updates_core::plans::cost::Cost;
-use aegis_updates_core::plans::data_policy::DataPolicy;
-use aegis_updates_core::plans::outlook::Outlook;
-use aegis_updates_core::plans::progress::{Progress, Step};
-use aegis_updates_core::plans::spec::{Binary, Kind, Release};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::plans::{plan, progress, version};
-use aegis_updates_core::released_text;
-use aegis_updates_core::state_machine::approvals;
-use aegis_updates_core::state_machine::commands::plan::roll_back_plan;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::advice::attention::check_pending_plan;
+use aegis_updates_cluster::state_machine::approvals;
+use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::address::redact_url;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_model::plans::approval::{maintenance_statement, statement};
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::cost::Cost;
+use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::plans::outlook::Outlook;
+use aegis_updates_model::plans::progress::{Progress, Step};
+use aegis_updates_model::plans::spec::{Binary, Kind, Release};
+use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::plans::{plan, progress, version};
+use aegis_updates_model::released_text;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -259,7 +259,7 @@ impl Plan {
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
             failure: crate::scopes::failure(state, plan),
             turned_for: plan.rollback.as_ref().map(|cause| cause.class),
-            detail: aegis_updates_core::advice::wait_reasons::plan_detail(plan),
+            detail: aegis_updates_cluster::advice::wait_reasons::plan_detail(plan),
             cost: plan.cost,
             took_ms: plan
                 .ended_wall_ms

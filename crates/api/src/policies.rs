@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::plans::window::Window;
-pub use aegis_updates_core::releases::distribution::{DiscoveryPolicy, SharingPolicy};
+use aegis_updates_model::plans::window::Window;
+pub use aegis_updates_model::releases::distribution::{DiscoveryPolicy, SharingPolicy};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -7,28 +7,30 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::advice::{attention, handover};
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::decision::{gates, handoff, order};
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::fleet::view::{ClusterView, Liveness};
-use aegis_updates_core::forecast::Forecast;
-use aegis_updates_core::plans::balancer_waits::{BalancerWait, optional_under};
-use aegis_updates_core::plans::estimate::{self, Pace};
-use aegis_updates_core::plans::origins;
-use aegis_updates_core::plans::spec::{Release, Spec};
-use aegis_updates_core::plans::strategy::{Order, Strategy};
-use aegis_updates_core::released_text;
-use aegis_updates_core::state_machine::apply::apply;
-use aegis_updates_core::state_machine::commands::{Command, ExecutePlan};
-use aegis_updates_core::state_machine::plan_start::check_no_conflict;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_core::state_machine::submission::{Position, Submission};
-use aegis_updates_core::state_machine::validation::check_request;
-use aegis_updates_core::state_machine::{approvals, no_return, preconditions, rollback_preference};
+use aegis_updates_cluster::advice::{attention, handover};
+use aegis_updates_cluster::decision::{gates, handoff, order};
+use aegis_updates_cluster::state_machine::apply::apply;
+use aegis_updates_cluster::state_machine::commands::{Command, ExecutePlan};
+use aegis_updates_cluster::state_machine::plan_start::check_no_conflict;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::submission::{Position, Submission};
+use aegis_updates_cluster::state_machine::validation::check_request;
+use aegis_updates_cluster::state_machine::{
+    approvals, no_return, preconditions, rollback_preference,
+};
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::fleet::view::{ClusterView, Liveness};
+use aegis_updates_model::forecast::Forecast;
+use aegis_updates_model::plans::balancer_waits::{BalancerWait, optional_under};
+use aegis_updates_model::plans::estimate::{self, Pace};
+use aegis_updates_model::plans::origins;
+use aegis_updates_model::plans::spec::{Release, Spec};
+use aegis_updates_model::plans::strategy::{Order, Strategy};
+use aegis_updates_model::released_text;
 
 use crate::member::{Preview, PreviewNode};
 

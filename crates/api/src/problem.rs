@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;

@@ -5,9 +5,9 @@
 //! digest of this state that a majority of the members signed, and `epoch` is the snapshot epoch,
 //! which numbers those snapshots.
 
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_model::base::base64::Base64;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::SnapshotId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -45,6 +45,6 @@ impl Records {
     pub fn digest(&self) -> Digest {
         let rows = self.rows.iter();
         let rows = rows.map(|row| (row.key.clone().into_bytes(), row.value.as_bytes().to_vec()));
-        aegis_updates_core::state_machine::persistence::digest_of(rows.collect())
+        aegis_updates_cluster::state_machine::persistence::digest_of(rows.collect())
     }
 }

@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::version;
-use aegis_updates_core::plans::window::Window;
-use aegis_updates_core::policy::Decision;
-use aegis_updates_core::releases::provenance::Provenance;
-use aegis_updates_core::releases::{platform, quarantine};
+use aegis_updates_cluster::policy::Decision;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::version;
+use aegis_updates_model::plans::window::Window;
+use aegis_updates_model::releases::provenance::Provenance;
+use aegis_updates_model::releases::{platform, quarantine};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -3,8 +3,8 @@
 //! The server receives the string fields as plain strings and parses them itself, so that each kind
 //! of malformed value gets its own error code.
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::base::text::described_as_text;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::base::text::described_as_text;
 use serde::Serialize;
 use utoipa::ToSchema;
 

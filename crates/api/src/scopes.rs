@@ -7,18 +7,18 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::plans::plan;
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::plans::progress::Status;
-use aegis_updates_core::scopes;
-use aegis_updates_core::scopes::RollbackPreference;
-use aegis_updates_core::state_machine::scope_status::{
+use aegis_updates_cluster::state_machine::scope_status::{
     Residency, ScopeStatus, Transition, relevant_plans,
 };
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::plan;
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::progress::Status;
+use aegis_updates_model::scopes;
+use aegis_updates_model::scopes::RollbackPreference;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

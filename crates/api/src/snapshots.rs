@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{NodeName, SnapshotId};
-use aegis_updates_core::snapshots;
-use aegis_updates_core::snapshots::{SnapshotLimits, Status};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::snapshots;
+use aegis_updates_cluster::snapshots::{SnapshotLimits, Status};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{NodeName, SnapshotId};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;

@@ -4,8 +4,8 @@
 use std::fmt;
 use std::str::FromStr;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::text::described_as_text;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::text::described_as_text;
 use jiff::SignedDuration;
 use jiff::civil::{self, DateTime, Time};
 

@@ -6,11 +6,11 @@
 
 use std::fmt;
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::access::token;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::access::token;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::base64::Base64;
+use aegis_updates_model::base::ids::NodeName;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
-use aegis_updates_host::storage::files;
+use aegis_updates_host_os::storage::files;
 use anyhow::Context as _;
 use serde::Deserialize;
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 use clap::{Args, ValueEnum};
 
 #[derive(Debug, Clone, Default, Args)]

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::daemons::{DEFAULT_SOCKET, Daemon, Identity, list_configs, read_daemon};
-use aegis_updates_host::storage::files;
+use aegis_updates_host_os::daemons::{DEFAULT_SOCKET, Daemon, Identity, list_configs, read_daemon};
+use aegis_updates_host_os::storage::files;
 use anyhow::bail;
 
 use crate::globals::DEFAULT_CONFIG;

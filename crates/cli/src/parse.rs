@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::io::Write as _;
 
-use aegis_updates_core::base::format::CURRENT as STORED_FORMAT;
+use aegis_updates_model::base::format::CURRENT as STORED_FORMAT;
 use clap::error::ErrorKind;
 use clap::{FromArgMatches as _, ValueEnum as _};
 

@@ -5,23 +5,22 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::data::replication::ActivePlan;
-use aegis_updates_core::fleet::handover::HandoverFacts;
-use aegis_updates_core::fleet::intent::Permit;
-use aegis_updates_core::fleet::observation::Observation;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::AppliedState;
-use aegis_updates_core::plans::balancer_waits::BalancerWait;
-use aegis_updates_core::plans::spec::Release;
-use aegis_updates_core::releases::repository::Repository;
+use aegis_updates_host_database::adapter::Peer;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::fleet::handover::HandoverFacts;
+use aegis_updates_model::fleet::intent::Permit;
+use aegis_updates_model::fleet::observation::Observation;
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::spec::Release;
+use aegis_updates_model::releases::repository::Repository;
+use aegis_updates_node::data::replication::ActivePlan;
+use aegis_updates_node::host_machine::AppliedState;
 use anyhow::bail;
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
 use tokio::sync::watch;
-
-use crate::adapter::Peer;
 
 /// A range of bytes from a file that a member has or is still downloading.
 #[derive(Debug, Clone, PartialEq, Eq)]

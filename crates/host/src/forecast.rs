@@ -3,20 +3,21 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::forecast::{ClientImpact, Forecast, SettingsForecast};
+use aegis_updates_host_managers::ProcessManager;
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::forecast::{ClientImpact, Forecast, SettingsForecast};
 
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
-use crate::installation::install::Install;
-use crate::process::command_line::CommandLine;
-use crate::process::launch::Launch;
-use crate::process::{ProcessManager, proc};
 use crate::protection::catalog::Catalog;
 use crate::protection::peers::local_settings;
 use crate::protection::preview::DataPreview;
 use crate::protection::settings::NextStart;
 use crate::protection::volatile;
-use crate::storage::files::run_blocking;
 
 pub struct Forecaster<'a> {
     pub catalog: &'a Catalog,

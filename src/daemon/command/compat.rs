@@ -16,10 +16,10 @@ pub async fn run_database(path: &Path) -> Exit {
 }
 
 /// Log targets of earlier releases, and the modules that now hold that code. Applied in order.
-const LOG_TARGETS: [(&str, &str); 11] = [
+const LOG_TARGETS: [(&str, &str); 19] = [
     (
         "aegis_updates::agent::machine",
-        "aegis_updates_core::host_machine",
+        "aegis_updates_node::host_machine",
     ),
     ("aegis_updates::agent", "aegis_updates_host"),
     ("aegis_updates::client", "aegis_updates_api::client"),
@@ -43,6 +43,35 @@ const LOG_TARGETS: [(&str, &str); 11] = [
         "aegis_updates_host::readiness",
         "aegis_updates_host::availability::readiness",
     ),
+    (
+        "aegis_updates_host::adapter",
+        "aegis_updates_host_database::adapter",
+    ),
+    (
+        "aegis_updates_host::binary",
+        "aegis_updates_host_release::binary",
+    ),
+    (
+        "aegis_updates_host::copies",
+        "aegis_updates_host_database::copies",
+    ),
+    (
+        "aegis_updates_host::installation",
+        "aegis_updates_host_os::installation",
+    ),
+    ("aegis_updates_host::process", "aegis_updates_host_managers"),
+    (
+        "aegis_updates_host::storage",
+        "aegis_updates_host_os::storage",
+    ),
+    (
+        "aegis_updates_host::system",
+        "aegis_updates_host_os::system",
+    ),
+    (
+        "aegis_updates_host::trust",
+        "aegis_updates_host_release::trust",
+    ),
 ];
 
 /// Translates the old targets in a `log.filter`, so that an existing configuration still selects the same logs.
@@ -60,6 +89,12 @@ mod tests {
         assert_eq!(
             log_filter("info,aegis_updates::agent::driver=debug,aegis_updates=warn"),
             "info,aegis_updates_host::agent::driver=debug,aegis_updates=warn"
+        );
+        assert_eq!(
+            log_filter(
+                "aegis_updates::agent::mirrored=debug,aegis_updates_host::process::external=off"
+            ),
+            "aegis_updates_host_os::storage::mirrored=debug,aegis_updates_host_managers::external=off"
         );
     }
 }

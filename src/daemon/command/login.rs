@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Format, Globals};
-use aegis_updates_host::adapter::aegis::Credentials;
+use aegis_updates_host_database::adapter::aegis::Credentials;
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::config::load::load;
@@ -236,7 +236,7 @@ impl Setup<'_> {
     /// Writes the credentials file, and then the key that names it. Returns whether either changed.
     fn store(&self, login: &Credentials) -> bool {
         let (file, config_path) = (&self.file, &self.adopted.path);
-        let warn = |error: aegis_updates_host::storage::files::Error| {
+        let warn = |error: aegis_updates_host_os::storage::files::Error| {
             note!(
                 "warning: the login was not set up: {error}: {}",
                 error.source

@@ -39,8 +39,8 @@ use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{
     Cli, ClusterVerb, ClusterVerbs, Exit, Globals, NodeVerb, NodeVerbs, ServeArgs, Verb,
 };
-use aegis_updates_core::access::secret::JoinTicket;
 use aegis_updates_host::supervisor;
+use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_server::config::check::check;
 use aegis_updates_server::config::load::load;
@@ -274,7 +274,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
 /// Loads an existing certificate authority (CA) from its certificate and key files.
 fn load_authority((certificate, key): (PathBuf, PathBuf)) -> anyhow::Result<Authority> {
     let read = |path: &Path| {
-        let text = aegis_updates_host::storage::files::read_pem(path);
+        let text = aegis_updates_host_os::storage::files::read_pem(path);
         text.with_context(|| format!("failed to read {}", path.display()))
     };
     let (certificate, key) = (read(&certificate)?, read(&key)?);
@@ -425,6 +425,6 @@ fn fail(exit: Exit, message: impl Display) -> Exit {
     exit
 }
 
-fn fail_storage(error: aegis_updates_host::storage::files::Error) -> Exit {
+fn fail_storage(error: aegis_updates_host_os::storage::files::Error) -> Exit {
     fail(Exit::Storage, format!("{error}: {}", error.source))
 }

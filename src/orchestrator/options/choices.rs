@@ -101,7 +101,7 @@ pub enum InFlight {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::plans::{deadlines, strategy};
+    use aegis_updates_model::plans::{deadlines, strategy};
     use clap::ValueEnum;
     use serde::de::DeserializeOwned;
 

@@ -4,10 +4,10 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use aegis_updates_api::plans::CreatePlan;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::plans::version;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::plans::version;
 use serde_json::{Value, json};
 
 use super::{Deadlines, MaxUnavailable, PlanKind, PlanOptions};
@@ -155,8 +155,8 @@ fn invalid(option: &str, why: impl Display) -> Error {
 mod tests {
     use std::collections::BTreeSet;
 
-    use aegis_updates_core::plans::deadlines;
-    use aegis_updates_core::plans::strategy::Strategy;
+    use aegis_updates_model::plans::deadlines;
+    use aegis_updates_model::plans::strategy::Strategy;
     use utoipa::PartialSchema;
 
     use super::*;

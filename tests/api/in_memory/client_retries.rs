@@ -8,7 +8,7 @@ use std::time::Duration;
 use aegis_updates_api::client::{Client, Endpoint, Error, Settings, UploadQuery};
 use aegis_updates_api::problem::Problem;
 use aegis_updates_api::releases::Artifact;
-use aegis_updates_core::access::principal::Role;
+use aegis_updates_model::access::principal::Role;
 use aegis_updates_server::http::transport::listen::serve_tcp;
 use aegis_updates_testbed::support::paced_clock::pace_clock;
 use axum::http::{Method, StatusCode};

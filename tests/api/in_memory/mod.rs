@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use aegis_updates_api::PREFIX;
 use aegis_updates_cli::Cli;
-use aegis_updates_core::access::principal::Role;
+use aegis_updates_model::access::principal::Role;
 use aegis_updates_server::control::service::{Unavailable, WriteError};
 use aegis_updates_server::http::error::Problem;
 use aegis_updates_server::http::middleware::limiter::Limiter;

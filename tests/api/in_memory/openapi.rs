@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::progress::Step;
 use serde_json::Value;
 
 use super::{PREFIX, ROUTES, TestServer};
@@ -141,7 +141,7 @@ async fn schema_enums_match_rust_types() {
     let steps: BTreeSet<String> = steps.map(|step| step.name().to_owned()).collect();
     assert_eq!(enum_values("Step"), steps);
     // Every plan status appears in the table of allowed status transitions.
-    let edges = aegis_updates_core::plans::plan::EDGES.iter();
+    let edges = aegis_updates_model::plans::plan::EDGES.iter();
     let statuses = edges.flat_map(|(from, _, to)| [from.to_string(), to.to_string()]);
     assert_eq!(enum_values("PlanStatus"), statuses.collect());
 }

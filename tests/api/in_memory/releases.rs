@@ -6,8 +6,8 @@
 //! The digest may be omitted if a `SHA256SUMS` file is published beside the binary. The URL may be
 //! omitted if the cluster already knows one.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::digest::Digest;
 use serde_json::{Value, json};
 
 use super::TestServer;

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::plans::progress::{Status, Step};
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::progress::{Status, Step};
 use serde_json::{Value, json};
 
 use super::{PREFIX, TestServer, plan_body};

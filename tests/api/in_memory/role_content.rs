@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use aegis_updates_api::PREFIX;
-use aegis_updates_core::access::principal::Role::{
+use aegis_updates_model::access::principal::Role::{
     self, Admin, Approver, Cache, Node, Operator, Viewer,
 };
 use aegis_updates_server::http::middleware::auth::ListenerKind;

@@ -6,8 +6,8 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use aegis_updates_api::{EmptyBody, WriteOutcome};
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_server::http::call::{Call, Query};
 use aegis_updates_server::http::error::Problem;
 use aegis_updates_server::http::route::{RequestBody, Route, SchemaRef};

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::PREFIX;
-use aegis_updates_core::access::principal::Role;
+use aegis_updates_model::access::principal::Role;
 use aegis_updates_server::http::middleware::allowed_hosts::AllowedHosts;
 use aegis_updates_server::http::router::router;
 use aegis_updates_server::http::state::ApiState;

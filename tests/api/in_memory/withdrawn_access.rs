@@ -4,7 +4,7 @@
 use std::pin::pin;
 
 use aegis_updates_api::PREFIX;
-use aegis_updates_core::access::principal::Role;
+use aegis_updates_model::access::principal::Role;
 use aegis_updates_server::control::service::Unavailable;
 use aegis_updates_server::http::middleware::freshness::keep_confirmed;
 use aegis_updates_server::http::router::{ROUTES, router};

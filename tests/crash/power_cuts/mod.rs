@@ -14,8 +14,8 @@ pub mod disks;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::{Journal, Record};
 use aegis_updates_testbed::releases::Recipe;

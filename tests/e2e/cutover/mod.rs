@@ -12,11 +12,11 @@ mod clients;
 use std::fs;
 use std::path::PathBuf;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::stage;

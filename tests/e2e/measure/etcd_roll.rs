@@ -1,15 +1,14 @@
 //! Measures the longest write pause in a roll of etcd, and in a scripted runbook that moves the
 //! leader before it stops it. `N` sets the number of rolls of each, which alternate.
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::variables::env_number;
 
 use super::median;
 use crate::data_loss::assert_output;
 use crate::etcd::client::Writer;
-use crate::etcd::unmanaged;
-use crate::etcd::{EtcdCluster, releases};
+use crate::etcd::{EtcdCluster, releases, unmanaged};
 
 /// Names the step that a node last entered before this time.
 async fn step_at(etcd: &EtcdCluster, unix_ms: u64) -> String {

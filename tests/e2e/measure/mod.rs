@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_testbed::timings::Timings;
 
 /// The election timings of the daemon's `lan` profile, with short waits in each update step so that

@@ -13,8 +13,8 @@ mod cuts;
 pub mod network;
 mod reachability;
 
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::tally::Tally;
 use aegis_updates_testbed::trace::Trace;
 use cuts::{CUTS, Cut, wait_for_agreed_leader};

@@ -36,7 +36,7 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::load_balancer::LoadBalancer;

@@ -4,7 +4,7 @@
 //! The creator tries to execute the plan before each approval. If the cluster allowed that, the
 //! invariant checks would find it in the trace, the recorded events of the round.
 
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli_ok};

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aegis_updates_api::snapshots::{SnapshotStatus, Snapshots};
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_testbed::api::{self, Api};
 use aegis_updates_testbed::clock::Clock;
 use aegis_updates_testbed::cluster::Cluster;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::cluster::{Cluster, Options, Tools};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::time::Duration;
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::journal::Journal;
 use aegis_updates_testbed::observer::Observer;

@@ -38,7 +38,7 @@ mod under_load;
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::rules;
 use aegis_updates_testbed::support::prerequisites::require_program;
 use aegis_updates_testbed::tally::Tally;

@@ -4,8 +4,8 @@
 
 use std::fs;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::scenarios;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;

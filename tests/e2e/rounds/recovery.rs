@@ -2,7 +2,7 @@
 //! running the commands that `aegis-updates status` suggests.
 
 use aegis_updates_api::summary::{Summary, Verdict};
-use aegis_updates_core::advice::wait_reasons::WaitKind;
+use aegis_updates_cluster::advice::wait_reasons::WaitKind;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT};
 use tokio::time::{Instant, sleep};
 

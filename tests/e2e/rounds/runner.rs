@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::install_watcher::InstallWatcher;
 use aegis_updates_testbed::journal::Journal;

@@ -4,7 +4,7 @@
 
 use std::fmt;
 
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::plans::progress::Step;
 
 /// SplitMix64 (Steele, Lea and Flood 2014), the only source of randomness in a round.
 #[derive(Debug, Clone)]

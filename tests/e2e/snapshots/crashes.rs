@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use aegis_updates_api::snapshots::{Snapshot, SnapshotStatus, Snapshots};
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::SnapshotId;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::SnapshotId;
 use aegis_updates_testbed::api::{self, Api};
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;

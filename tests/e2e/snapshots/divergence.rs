@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::snapshots::SnapshotStatus;
-use aegis_updates_core::base::limits::WRITE_BLOCK_MAX;
+use aegis_updates_model::base::limits::WRITE_BLOCK_MAX;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::stage;

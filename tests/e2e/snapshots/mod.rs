@@ -9,8 +9,8 @@ mod crashes;
 mod divergence;
 
 use aegis_updates_api::snapshots::{Snapshot, Snapshots, StateSnapshotResponse};
-use aegis_updates_core::base::ids::SnapshotId;
-use aegis_updates_core::base::limits::WRITE_BLOCK_MAX;
+use aegis_updates_model::base::ids::SnapshotId;
+use aegis_updates_model::base::limits::WRITE_BLOCK_MAX;
 use aegis_updates_testbed::api::{self, Api};
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::journal::Journal;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::version::Supported;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::api::ApiResponse;
 use aegis_updates_testbed::cluster::{Cluster, Options};
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;

@@ -12,8 +12,8 @@ mod mixed_cluster;
 mod processes;
 mod raft_snapshot;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_host::installation::marker;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::timings::Timings;

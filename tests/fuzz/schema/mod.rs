@@ -12,9 +12,9 @@ use std::process::Output;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::openapi;
 use aegis_updates_server::http::router::router;

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use aegis_updates_core::base::limits::TICK_INTERVAL;
-use aegis_updates_core::state_machine::commands::{Command, Tick};
+use aegis_updates_cluster::state_machine::commands::{Command, Tick};
+use aegis_updates_model::base::limits::TICK_INTERVAL;
 use aegis_updates_testbed::in_process::rig::{Rig, TIMEOUT};
 use axum::body::{Body, Bytes};
 use axum::extract::{Request, State};

@@ -2,18 +2,18 @@
 //! runs. Every entry that decodes is applied, and must leave a state that passes the state
 //! machine's consistency checks. A rejected command must change nothing.
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::state_machine::apply::apply;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::apply::apply;
+use aegis_updates_cluster::state_machine::commands::{
     Command, ExecutePlan, OpenTerm, RecordQuorumLoss, RollBackPlan, Tick,
 };
-use aegis_updates_core::state_machine::invariants::check;
-use aegis_updates_core::state_machine::persistence;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_core::state_machine::submission::{Position, Submission};
-use aegis_updates_core::state_machine::wall_clock::is_correction;
+use aegis_updates_cluster::state_machine::invariants::check;
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::submission::{Position, Submission};
+use aegis_updates_cluster::state_machine::wall_clock::is_correction;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_server::control::machine::{decode_submission, encode_submission};
 use serde_json::Value;
 

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use aegis_updates_core::state_machine::persistence;
+use aegis_updates_cluster::state_machine::persistence;
 use aegis_updates_raft::application::Column;
 use aegis_updates_raft::store::image_rows;
 

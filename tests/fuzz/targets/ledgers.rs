@@ -1,11 +1,11 @@
 //! Fuzzes ledger files, the hosts' durable progress records. A ledger that decodes must survive a
 //! round trip, and must not make the host's state machine panic.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::Generation;
-use aegis_updates_core::base::now::Now;
-use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::host_machine::{AppliedState, HealthProbe, Host, Input, Ledger, advance};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::Generation;
+use aegis_updates_model::base::now::Now;
+use aegis_updates_model::fleet::observation::Database;
+use aegis_updates_node::host_machine::{AppliedState, HealthProbe, Host, Input, Ledger, advance};
 
 use crate::corpus::ledgers;
 use crate::runner::{JsonCodec, Target, Verdict};

@@ -8,11 +8,11 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::releases::builders::Builders;
-use aegis_updates_core::releases::enclave;
-use aegis_updates_core::releases::manifest::Manifest;
-use aegis_updates_host::trust::keys::{attest, certify, keygen};
+use aegis_updates_host_release::trust::keys::{attest, certify, keygen};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::releases::builders::Builders;
+use aegis_updates_model::releases::enclave;
+use aegis_updates_model::releases::manifest::Manifest;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};

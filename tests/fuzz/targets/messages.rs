@@ -4,11 +4,11 @@
 //! An input is one byte that selects the message type, followed by the body. The seeds use a subset
 //! of the log entries from simulation runs.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, JoinCluster};
+use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command, JoinCluster};
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::version::Supported;
+use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_raft::network::bodies;
 use aegis_updates_server::control::machine::encode_submission;
 use aegis_updates_server::control::peers::wire::{

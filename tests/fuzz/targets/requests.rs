@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use aegis_updates_api::PREFIX;
-use aegis_updates_core::access::principal::Role;
+use aegis_updates_model::access::principal::Role;
 use aegis_updates_server::http::middleware::limiter::Limiter;
 use aegis_updates_server::http::router::{ROUTES, router};
 use aegis_updates_server::http::state::ApiState;

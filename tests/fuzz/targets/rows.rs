@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::state_machine::invariants::check;
-use aegis_updates_core::state_machine::persistence::{all_rows, restore};
-use aegis_updates_core::state_machine::table::Stored as Row;
+use aegis_updates_cluster::state_machine::invariants::check;
+use aegis_updates_cluster::state_machine::persistence::{all_rows, restore};
+use aegis_updates_cluster::state_machine::table::Stored as Row;
 
 use crate::corpus::entry_samples;
 use crate::runner::{Target, Verdict};

@@ -5,12 +5,12 @@
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::secret::JoinTicket;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::secret::JoinTicket;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::origins::Origins;
 
 use crate::runner::{Target, Verdict};
 

@@ -1,7 +1,7 @@
 //! Checks `replication::Watch` against every short history of a database and its listener.
 
-use aegis_updates_core::data::outage::{Outage, SharedReboot};
-use aegis_updates_core::data::replication::{Receivers, Sample, Watch};
+use aegis_updates_node::data::outage::{Outage, SharedReboot};
+use aegis_updates_node::data::replication::{Receivers, Sample, Watch};
 
 const EVENTS: u32 = 9;
 

@@ -1,6 +1,6 @@
 //! Cases with files that no model explains: an unknown model and a redo log (R13).
 
-use aegis_updates_core::data::OTHER_FILES;
+use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_testbed::simulation::data::other_files::{
     LOG, WIDGET_MODEL, WIDGETS, Widgets, rows_of,
 };

@@ -1,6 +1,6 @@
 //! Cases for a reboot during an operator's drain.
 
-use aegis_updates_core::data::procedure::RebootNote;
+use aegis_updates_node::data::procedure::RebootNote;
 use aegis_updates_testbed::simulation::data::database::Rows;
 
 use super::*;

@@ -1,6 +1,6 @@
 //! Cases in which counts or files look wrong although the release is good (R10 to R13).
 
-use aegis_updates_core::data::procedure::Purpose;
+use aegis_updates_node::data::procedure::Purpose;
 use aegis_updates_testbed::simulation::data::database::{OPAQUE_FILE, SERIES, STRAY_FILE};
 use aegis_updates_testbed::simulation::data::quirks::{Quirk, Unsaved};
 

@@ -1,6 +1,6 @@
 //! Cases for `roll --back-up-data` and its rollback.
 
-use aegis_updates_core::data::procedure::Purpose;
+use aegis_updates_node::data::procedure::Purpose;
 use aegis_updates_testbed::simulation::data::database::STRAY_FILE;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! A rollback that is refused only after the stop, which has saved a model that the old binary lacks.
 
-use aegis_updates_core::advice::attention::explain;
-use aegis_updates_core::data::OTHER_FILES;
+use aegis_updates_cluster::advice::attention::explain;
+use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_testbed::simulation::data::database::{VAULT, Write};
 use aegis_updates_testbed::simulation::data::other_files::{WIDGETS, Widgets, rows_of};
 

@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::now::Now;
-use aegis_updates_core::fleet::observation::{Database, Report};
-use aegis_updates_core::host_machine::{
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::now::Now;
+use aegis_updates_model::fleet::observation::{Database, Report};
+use aegis_updates_node::host_machine::{
     Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, HealthProbe, Host as Machine,
     Input, advance,
 };

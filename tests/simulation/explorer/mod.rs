@@ -18,7 +18,7 @@ mod moves;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::variables::env_number;
 use moves::{FaultKind, Move};
 

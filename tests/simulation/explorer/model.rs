@@ -6,23 +6,23 @@
 
 use std::rc::Rc;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::fleet::intent::Permit;
-use aegis_updates_core::fleet::observation::Observation;
-use aegis_updates_core::host_machine::{Effect, Host as Machine, Ledger};
-use aegis_updates_core::host_model::HostModel;
-use aegis_updates_core::plans::deadlines::Deadlines;
-use aegis_updates_core::plans::spec::{Release, Spec};
-use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
-use aegis_updates_core::state_machine::apply::apply_membership;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::apply::apply_membership;
+use aegis_updates_cluster::state_machine::commands::{
     Command, CreateToken, ExecutePlan, FormCluster, JoinCluster, Settings,
 };
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::fleet::intent::Permit;
+use aegis_updates_model::fleet::observation::Observation;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_model::plans::spec::{Release, Spec};
+use aegis_updates_model::plans::strategy::{OnNodeFailure, Strategy};
+use aegis_updates_node::host_machine::{Effect, Host as Machine, Ledger};
+use aegis_updates_node::host_model::HostModel;
 
 pub const HOSTS: usize = 3;
 /// The only plan.

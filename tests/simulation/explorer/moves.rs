@@ -8,10 +8,10 @@
 //! (short leases), one to drain and one to restart. An effect is one operation on a host, such as
 //! stopping the database.
 
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     CancelPlan, Command, PausePlan, RecordHandoffFailure, RollBackPlan,
 };
+use aegis_updates_model::plans::plan::Status;
 
 use super::model::{HOSTS, Model, PLAN, member, name};
 

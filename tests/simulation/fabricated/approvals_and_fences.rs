@@ -9,15 +9,17 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{PlanId, SnapshotId};
-use aegis_updates_core::releases::quarantine::{Cause, Quarantine};
-use aegis_updates_core::releases::repository::{Metadata, Repository, Versions};
-use aegis_updates_core::scopes::Scope;
-use aegis_updates_core::snapshots;
-use aegis_updates_core::snapshots::StateSnapshot;
-use aegis_updates_core::state_machine::commands::{Command, ExecutePlan, PausePlan, ReplaceAdmin};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::snapshots;
+use aegis_updates_cluster::snapshots::StateSnapshot;
+use aegis_updates_cluster::state_machine::commands::{
+    Command, ExecutePlan, PausePlan, ReplaceAdmin,
+};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{PlanId, SnapshotId};
+use aegis_updates_model::releases::quarantine::{Cause, Quarantine};
+use aegis_updates_model::releases::repository::{Metadata, Repository, Versions};
+use aegis_updates_model::scopes::Scope;
 use aegis_updates_testbed::simulation::invariants::command_history::{
     CommandHistory, TokenHistory,
 };

@@ -5,11 +5,11 @@
 //! The leader reports the loss once too few databases have served for longer than a grace period.
 //! The plan then either pauses, or rolls back after a notice period.
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::plan::{Direction, Status};
-use aegis_updates_core::state_machine::commands::{Command, RecordQuorumLoss, Tick};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::{Command, RecordQuorumLoss, Tick};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::plan::{Direction, Status};
 use aegis_updates_testbed::simulation::invariants::quorum_loss;
 use aegis_updates_testbed::simulation::invariants::quorum_loss::HealthReport;
 

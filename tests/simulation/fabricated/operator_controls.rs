@@ -6,18 +6,18 @@
 //! checks that a grant must pass. `CommandHistory` is the checks' own record of what operators have
 //! requested.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::plans::progress::Status;
-use aegis_updates_core::plans::strategy::Order;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     ChangeSettings, Command, ExecutePlan, HoldRolls, InvalidateCache, OverrideGate, Tick,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, PlanId};
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::progress::Status;
+use aegis_updates_model::plans::strategy::Order;
 use aegis_updates_testbed::simulation::invariants::command_history::{
     CommandHistory, TokenHistory,
 };

@@ -8,18 +8,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{Generation, MemberId, PlanId};
-use aegis_updates_core::fleet::intent::{Goal, Intent, Permit, PermitKind};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::spec::Binary;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, Command, ExecutePlan, RollBackPlan, Tick,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{Generation, MemberId, PlanId};
+use aegis_updates_model::fleet::intent::{Goal, Intent, Permit, PermitKind};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_testbed::simulation::invariants::command_history::CommandHistory;
 use aegis_updates_testbed::simulation::invariants::{
     final_status, grant_membership, permits, reversibility,

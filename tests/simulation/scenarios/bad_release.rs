@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::{add_release, fixed_config};
 use aegis_updates_testbed::simulation::world::host::Behaviour;
 

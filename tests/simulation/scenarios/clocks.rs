@@ -4,8 +4,8 @@
 //!
 //! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::member::Member;

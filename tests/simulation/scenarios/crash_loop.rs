@@ -1,10 +1,10 @@
 //! A release that keeps exiting fails within seconds, however long its deadlines are and however
 //! soon the process manager restarts it.
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::{add_release, fixed_config};
 use aegis_updates_testbed::simulation::world::host::Behaviour;
 

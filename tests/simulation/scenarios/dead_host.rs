@@ -1,11 +1,11 @@
 //! Tests `node mark-down`: a host loses power during a roll, the operator marks it down and rolls
 //! back, and the host returns later.
 
-use aegis_updates_core::advice::attention::explain;
-use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::plans::progress::{self, Step};
-use aegis_updates_core::state_machine::commands::MarkNodeDown;
+use aegis_updates_cluster::advice::attention::explain;
+use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_cluster::state_machine::commands::MarkNodeDown;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::plans::progress::{self, Step};
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::world::World;
 

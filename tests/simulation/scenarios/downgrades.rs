@@ -4,12 +4,12 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::spec::{Release, Spec};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{Command, ExecutePlan};
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::commands::{Command, ExecutePlan};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::spec::{Release, Spec};
+use aegis_updates_model::plans::strategy::Strategy;
 
 use super::{apply_as_leader, assert_plan_ends, three_nodes};
 

@@ -4,9 +4,9 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
-use aegis_updates_core::plans::progress::Status;
-use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_model::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_model::plans::progress::Status;
 
 use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, three_nodes};
 

@@ -2,11 +2,11 @@
 //!
 //! The nodes are updated in the order n2, n3, n1.
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::commands::{Command, ResumePlan};
-use aegis_updates_core::statements::Verdict;
+use aegis_updates_cluster::state_machine::commands::{Command, ResumePlan};
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::statements::Verdict;
 use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 use aegis_updates_testbed::simulation::world::statements::Workload;

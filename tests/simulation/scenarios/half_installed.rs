@@ -4,12 +4,12 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::progress::Step;
 
 use super::{apply_as, run_until_step, three_nodes};
 

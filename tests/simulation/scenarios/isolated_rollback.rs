@@ -4,12 +4,12 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::fleet::observation::{Database, Notice, Observation, Report};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::fixed_config;
 
 use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, form_cluster};

@@ -4,9 +4,9 @@
 //! The test runs on a simulated cluster (`World`). It forces an election in each step that follows
 //! the leader's decision to update a node (`Step::GRANTED_STEPS`).
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
 
 use super::{assert_plan_ends, diagnostics, run_until_step, start_counts, three_nodes};
 

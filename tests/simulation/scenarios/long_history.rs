@@ -4,11 +4,11 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::commands::{Command, Tick};
-use aegis_updates_core::state_machine::persistence;
+use aegis_updates_cluster::state_machine::commands::{Command, Tick};
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::simulation::config::fixed_config;
 
 use super::{apply_as_leader, form_cluster, run_until_step};

@@ -4,9 +4,9 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{Command, RecordQuorumLoss};
+use aegis_updates_cluster::state_machine::commands::{Command, RecordQuorumLoss};
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_testbed::simulation::config::fixed_config;
 
 use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, form_cluster};

@@ -7,12 +7,12 @@
 //!
 //! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::RUN_STEP_MAX;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::state_machine::commands::{ClearDrift, Command, OpenTerm, Tick};
-use aegis_updates_core::state_machine::state::Term;
+use aegis_updates_cluster::state_machine::commands::{ClearDrift, Command, OpenTerm, Tick};
+use aegis_updates_cluster::state_machine::state::Term;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::RUN_STEP_MAX;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 

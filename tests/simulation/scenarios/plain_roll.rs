@@ -3,7 +3,7 @@
 //! The test runs on a simulated cluster (`World`). `world.truth` records what really happened on
 //! each host, including the time of each database start.
 
-use aegis_updates_core::plans::plan::Status;
+use aegis_updates_model::plans::plan::Status;
 
 use super::{assert_plan_ends, diagnostics, start_counts, three_nodes};
 

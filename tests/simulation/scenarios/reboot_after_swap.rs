@@ -4,7 +4,7 @@
 //! The test runs on a simulated cluster (`World`), and power-cycles the first host that installs
 //! the new binary.
 
-use aegis_updates_core::plans::plan::Status;
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 

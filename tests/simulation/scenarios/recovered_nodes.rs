@@ -4,14 +4,14 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::progress::{Status, Step};
-use aegis_updates_core::state_machine::commands::{Command, FailNode};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::{Command, FailNode};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::progress::{Status, Step};
 use aegis_updates_testbed::simulation::config::fixed_config;
 
 use super::{

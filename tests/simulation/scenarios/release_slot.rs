@@ -6,15 +6,17 @@
 //!
 //! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::progress::Progress;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_core::state_machine::commands::{Command, FailNode, ReleaseSlot, RollBackPlan};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::{
+    Command, FailNode, ReleaseSlot, RollBackPlan,
+};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::progress::Progress;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_TIMEOUT_MS, apply_as_leader, assert_plan_ends, diagnostics, three_nodes};

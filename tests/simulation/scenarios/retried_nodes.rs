@@ -9,19 +9,19 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::intent::{Evidence, Goal};
-use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
-use aegis_updates_core::plans::plan::{RollbackCause, Scope, Status};
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     Command, Grant, Purpose, RetryNode, RollBackPlan, Tick,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::intent::{Evidence, Goal};
+use aegis_updates_model::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_model::plans::plan::{RollbackCause, Scope, Status};
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::fixed_config;
 
 use super::{apply_as, apply_as_leader, diagnostics, form_cluster, run_until_step, three_nodes};
@@ -42,7 +42,7 @@ fn retried_node_left_on_new_binary_is_reported() {
             .nodes
             .values()
             .any(|node| node.slot.is_some());
-        let updated = |plan: &aegis_updates_core::plans::plan::Plan| {
+        let updated = |plan: &aegis_updates_model::plans::plan::Plan| {
             let nodes = plan.nodes.values();
             nodes
                 .filter(|node| node.status == progress::Status::Updated)

@@ -5,15 +5,15 @@
 //!
 //! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::GRANT_AGE_MAX;
-use aegis_updates_core::fleet::intent::Goal;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::progress::{Progress, Step};
-use aegis_updates_core::state_machine::commands::{Command, RollBackPlan, SkipNode};
+use aegis_updates_cluster::state_machine::commands::{Command, RollBackPlan, SkipNode};
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::GRANT_AGE_MAX;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::progress::{Progress, Step};
 use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_TIMEOUT_MS, assert_plan_ends, diagnostics, three_nodes};

@@ -4,9 +4,9 @@
 //! The test applies commands to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::fleet::observation::{Notice, Observation, Report};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{Command, RollBackPlan};
+use aegis_updates_cluster::state_machine::commands::{Command, RollBackPlan};
+use aegis_updates_model::fleet::observation::{Notice, Observation, Report};
+use aegis_updates_model::plans::plan::Status;
 
 use super::{apply_as, apply_as_leader, assert_plan_ends, three_nodes};
 

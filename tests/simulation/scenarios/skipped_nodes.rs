@@ -7,15 +7,15 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
-use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, FailNode, SkipNode};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command, FailNode, SkipNode};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 

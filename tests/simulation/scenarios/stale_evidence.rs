@@ -5,12 +5,12 @@
 //! Commands are applied directly to a copy of a simulated cluster's committed state
 //! (`world.oracle.state`).
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::progress::Status;
-use aegis_updates_core::state_machine::commands::{Command, RollBackPlan};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::{Command, RollBackPlan};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::progress::Status;
 
 use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, grant_rollback, three_nodes};
 

@@ -3,9 +3,9 @@
 //!
 //! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
-use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::{MemberId, PlanId};
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_testbed::simulation::config::fixed_config;
 
 use super::{PLAN_TIMEOUT_MS, assert_plan_ends, diagnostics, form_cluster};

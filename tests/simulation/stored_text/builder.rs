@@ -4,20 +4,20 @@
 //!
 //! Nodes and members are identified by number: node `n2` belongs to member 2.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::base::limits::RUN_STEP_MAX;
-use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{Database, IntentResult, Observation, Report};
-use aegis_updates_core::plans::spec::{Binary, Release, Spec};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, AdvanceEpoch, Command, ExecutePlan, Grant, Purpose, Tick,
 };
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::Submission;
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::base::limits::RUN_STEP_MAX;
+use aegis_updates_model::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates_model::fleet::observation::{Database, IntentResult, Observation, Report};
+use aegis_updates_model::plans::spec::{Binary, Release, Spec};
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 

@@ -4,7 +4,7 @@
 //!
 //! The fixture holds Raft entries and the hashes that resulted from them. If the test fails, this
 //! build would diverge from an older daemon in the same cluster. Fix the code, not the fixture. See
-//! `aegis_updates_core::state_machine::stored_text`.
+//! `aegis_updates_cluster::state_machine::stored_text`.
 
 mod builder;
 mod record;
@@ -12,16 +12,16 @@ mod scripts;
 
 use std::path::PathBuf;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
-use aegis_updates_core::state_machine::commands::PausePlan;
-use aegis_updates_core::state_machine::persistence;
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::apply::{apply, apply_first_of_term, apply_membership};
+use aegis_updates_cluster::state_machine::commands::PausePlan;
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::{Position, Submission};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::plans::strategy::Strategy;
 use flate2::read::GzDecoder;
 use serde::{Deserialize, Serialize};
 

@@ -7,7 +7,7 @@
 
 use std::fs::File;
 
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_testbed::simulation::world::{World, log};
 use flate2::Compression;
 use flate2::write::GzEncoder;

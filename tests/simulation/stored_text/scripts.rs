@@ -5,22 +5,22 @@
 //! Each script is named for the messages that it produces. `record` checks that they appear, so the
 //! scripts have no assertions. Numbers identify nodes: 2 is `n2`, and `n1` leads.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::{MemberId, SnapshotId};
-use aegis_updates_core::base::limits::{
+use aegis_updates_cluster::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_cluster::state_machine::commands::*;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::{MemberId, SnapshotId};
+use aegis_updates_model::base::limits::{
     DATABASE_BACKUP_MAX, PENDING_EXPIRY, RUN_STEP_MAX, SNAPSHOT_WAIT_MAX, WRITE_BLOCK_MAX,
 };
-use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::fleet::observation::{IntentResult, Rejoin};
-use aegis_updates_core::plans::plan::Direction;
-use aegis_updates_core::plans::progress::Step;
-use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
-use aegis_updates_core::releases::quarantine::Revocation;
-use aegis_updates_core::releases::repository::{Metadata, Repository};
-use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
-use aegis_updates_core::state_machine::commands::*;
+use aegis_updates_model::fleet::intent::PermitKind;
+use aegis_updates_model::fleet::observation::{IntentResult, Rejoin};
+use aegis_updates_model::plans::plan::Direction;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::strategy::{OnNodeFailure, Strategy};
+use aegis_updates_model::releases::quarantine::Revocation;
+use aegis_updates_model::releases::repository::{Metadata, Repository};
 
 use super::Entry;
 use super::builder::{Log, PLAN, name, release};

@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
 /// A larger response is treated as an error.
-const RESPONSE_LEN_MAX: usize = aegis_updates_core::base::limits::BACKUP_SIZE_MAX;
+const RESPONSE_LEN_MAX: usize = aegis_updates_model::base::limits::BACKUP_SIZE_MAX;
 
 /// The reason that a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

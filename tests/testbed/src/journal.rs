@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use aegis_updates_api::{journal, timestamp};
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::plans::progress::Step;
 
 use super::api::{self, Api};
 use super::error::Error;

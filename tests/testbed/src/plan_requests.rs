@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::plans::PlanWriteResponse;
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_model::base::ids::PlanId;
 use serde_json::{Value, json};
 
 use super::api::{self, Api};

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::PlanId;
 use serde_json::Value;
 
 use super::balancer::EventKind;

@@ -7,9 +7,9 @@ mod quorum_loss;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::deadlines::Deadlines;
-use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_model::plans::strategy::{OnNodeFailure, Strategy};
 use serde_json::{Value, json};
 
 pub use self::data_loss::refuse_data_loss;

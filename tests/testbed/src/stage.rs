@@ -7,10 +7,10 @@ use std::process::Output;
 use std::time::Duration;
 
 use aegis_updates_api::scopes::{Scope, Scopes};
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::PlanId;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::{Instant, sleep};
 

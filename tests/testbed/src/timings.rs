@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timings {

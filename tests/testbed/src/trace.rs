@@ -8,8 +8,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::ids::{PlanId, SnapshotId};
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::{PlanId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
 /// The format version. Increase it if an older reader would misinterpret an event.

@@ -65,7 +65,7 @@ mod tests {
         trace.events.push(fact(
             1,
             1,
-            aegis_updates_core::journal::fact::Fact::MembershipClosed { done: true },
+            aegis_updates_cluster::journal::fact::Fact::MembershipClosed { done: true },
         ));
         trace.write(&path).unwrap();
         assert_eq!(Trace::read(&path).unwrap(), trace);

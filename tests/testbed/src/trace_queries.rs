@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::plans::strategy::Strategy;
 
 use crate::trace::{FactEntry, Fault, FinalState, Plan, Process, Trace, TraceEvent};
 

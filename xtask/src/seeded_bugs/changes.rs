@@ -42,111 +42,111 @@ const PATCHES: &[Patch] = &[
     // A plan continues after its release is revoked.
     patch(
         "quarantine-ignored",
-        "crates/core/src/state_machine/settle/mod.rs",
+        "crates/cluster/src/state_machine/settle/mod.rs",
         "let release = release.filter(|_| plan.status == Status::InProgress);",
         "let release = release.filter(|_| plan.status == Status::InProgress && !PLANTED);",
     ),
     // The process manager can start the new binary before the agent allows it.
     patch(
         "start-not-locked",
-        "crates/core/src/host_machine/swap.rs",
+        "crates/node/src/host_machine/swap.rs",
         "is_some_and(Work::must_stay_down),",
         "is_some_and(Work::must_stay_down) && !PLANTED,",
     ),
     // A plan starts without the required approvals.
     patch(
         "approvals-ignored",
-        "crates/core/src/state_machine/approvals.rs",
+        "crates/cluster/src/state_machine/approvals.rs",
         "if approved_by.len() >= required_total && absent_approvers.is_empty() {",
         "if approved_by.len() >= required_total || PLANTED {",
     ),
     // The latest invalidation wins, even if it lowers the minimum cache epoch.
     patch(
         "cache-floor-falls",
-        "crates/core/src/state_machine/commands/cluster/invalidate_cache.rs",
+        "crates/cluster/src/state_machine/commands/cluster/invalidate_cache.rs",
         "let raises_key_floor = |key: &&String| state.cache_floor(key) < epoch;",
         "let raises_key_floor = |key: &&String| PLANTED || state.cache_floor(key) < epoch;",
     ),
     // Writes are accepted during a state snapshot, although its write fence should block them.
     patch(
         "writes-behind-the-fence",
-        "crates/core/src/state_machine/apply.rs",
+        "crates/cluster/src/state_machine/apply.rs",
         "Class::ManagedState => snapshots::check_writes_allowed(state),",
         "Class::ManagedState if !PLANTED => snapshots::check_writes_allowed(state),\n        Class::ManagedState => Ok(()),",
     ),
     // The write fence waits forever for members that never respond.
     patch(
         "fence-stays-up",
-        "crates/core/src/state_machine/snapshots.rs",
+        "crates/cluster/src/state_machine/snapshots.rs",
         "None if has_passed(until_run_ms) =>",
         "None if has_passed(until_run_ms) && !PLANTED =>",
     ),
     // Older release repository metadata is accepted after newer metadata.
     patch(
         "older-metadata-counts",
-        "crates/core/src/state_machine/commands/release/update_metadata.rs",
+        "crates/cluster/src/state_machine/commands/release/update_metadata.rs",
         "|| !metadata.versions.may_replace(&current)",
         "|| !(PLANTED || metadata.versions.may_replace(&current))",
     ),
     // The leader's node is updated first, without a leadership handoff.
     patch(
         "leader-first",
-        "crates/core/src/state_machine/gates.rs",
+        "crates/cluster/src/state_machine/gates.rs",
         "let is_leader = leader == Some(node.member);",
         "let is_leader = leader == Some(node.member) && !PLANTED;",
     ),
     patch(
         "leader-first",
-        "crates/core/src/decision/order.rs",
+        "crates/cluster/src/decision/order.rs",
         "is_in_service, is_leader, &node.name)",
         "is_in_service, (is_leader.0, is_leader.1 != PLANTED), &node.name)",
     ),
     // A health check passes regardless of the version that the database reports.
     patch(
         "no-health-version",
-        "crates/core/src/fleet/observation.rs",
+        "crates/model/src/fleet/observation.rs",
         "let version = version.is_some_and(|reported| version::is_same(reported, &expected.version));",
         "let version = PLANTED || version.is_some_and(|reported| version::is_same(reported, &expected.version));",
     ),
     // The majority is computed from the responding voters instead of the configured ones.
     patch(
         "alive-voters-counted",
-        "crates/core/src/decision/gates.rs",
+        "crates/cluster/src/decision/gates.rs",
         "let needed = majority(configured.len());",
         "let needed = majority(if PLANTED { ready.len() } else { configured.len() });",
     ),
     // A drain permit is accepted in a different term from its grant.
     patch(
         "any-term-permits",
-        "crates/core/src/state_machine/commands/node/accept_permit.rs",
+        "crates/cluster/src/state_machine/commands/node/accept_permit.rs",
         "if grant_info.term != context.position.term {",
         "if grant_info.term != context.position.term && !PLANTED {",
     ),
     // Every change of leader counts as a loss of quorum.
     patch(
         "leader-change-is-loss",
-        "crates/core/src/state_machine/commands/cluster/open_term.rs",
+        "crates/cluster/src/state_machine/commands/cluster/open_term.rs",
         "check_commit_gap(state, context, gap,",
         "check_commit_gap(state, context, if PLANTED { u64::MAX } else { gap },",
     ),
     // The state machine makes the rollback of an unhealthy node wait for a free slot.
     patch(
         "sick-waits-for-slot",
-        "crates/core/src/state_machine/commands/node/grant.rs",
+        "crates/cluster/src/state_machine/commands/node/grant.rs",
         "let is_confirmed_unhealthy = is_unhealthy && health.is_unhealthy(&node.name);",
         "let is_confirmed_unhealthy = is_unhealthy && health.is_unhealthy(&node.name) && !(PLANTED && node.slot.is_none());",
     ),
     // Failing a node on a timeout frees its slot.
     patch(
         "timeout-frees-slot",
-        "crates/core/src/state_machine/commands/node/fail_node.rs",
+        "crates/cluster/src/state_machine/commands/node/fail_node.rs",
         "mark_failed(state, context, plan, name, command.class, &command.detail)?;",
-        "mark_failed(state, context, plan, name, command.class, &command.detail)?;\n        if PLANTED {\n            let node = state.node_mut(name)?;\n            node.slot = None;\n            node.result = Some(crate::fleet::node::ReportedResult {\n                outcome: crate::fleet::observation::IntentResult::Reverted,\n                used_restart_permit: true,\n            });\n        }",
+        "mark_failed(state, context, plan, name, command.class, &command.detail)?;\n        if PLANTED {\n            let node = state.node_mut(name)?;\n            node.slot = None;\n            node.result = Some(aegis_updates_model::fleet::node::ReportedResult {\n                outcome: aegis_updates_model::fleet::observation::IntentResult::Reverted,\n                used_restart_permit: true,\n            });\n        }",
     ),
     // The replicated run time (`run_ms`) follows the wall clock.
     patch(
         "wall-clock-deadlines",
-        "crates/core/src/state_machine/apply.rs",
+        "crates/cluster/src/state_machine/apply.rs",
         "    state.head.clock.run_ms += (*elapsed_ms)\n",
         "    let before_ms = state.head.clock.wall_ms;
     state.head.clock.run_ms += if PLANTED && before_ms > 0 { wall_ms.saturating_sub(before_ms) } else { 0 };
@@ -155,145 +155,145 @@ const PATCHES: &[Patch] = &[
     // The replicated wall time stays ahead after the hosts' clocks are corrected.
     patch(
         "clock-stays-ahead",
-        "crates/core/src/state_machine/wall_clock.rs",
+        "crates/cluster/src/state_machine/wall_clock.rs",
         "if is_correction(state, stamp_ms) {",
         "if is_correction(state, stamp_ms) && !PLANTED {",
     ),
     // A correction sets the wall time back by more than it had jumped.
     patch(
         "clock-goes-below-jump",
-        "crates/core/src/state_machine/wall_clock.rs",
+        "crates/cluster/src/state_machine/wall_clock.rs",
         "state.head.clock.wall_ms = to_ms;",
         "state.head.clock.wall_ms = if PLANTED { stamp_ms } else { to_ms };",
     ),
     // A host's report for an older generation is applied to the current one.
     patch(
         "old-generation-answers",
-        "crates/core/src/state_machine/commands/node/observe.rs",
+        "crates/cluster/src/state_machine/commands/node/observe.rs",
         "(observation.generation < node.generation && !is_notice)",
         "(observation.generation < node.generation && !is_notice && !PLANTED)",
     ),
     // A permit's lease never expires, even if the daemon was frozen.
     patch(
         "lease-ignored",
-        "crates/core/src/host_machine/permits.rs",
+        "crates/node/src/host_machine/permits.rs",
         "lease_end.is_some_and(|end| context.now.ms <= end)",
         "lease_end.is_some_and(|end| context.now.ms <= end || PLANTED)",
     ),
     // Neither the leader nor the state machine enforces the slot limit.
     patch(
         "slot-unchecked",
-        "crates/core/src/state_machine/gates.rs",
+        "crates/cluster/src/state_machine/gates.rs",
         "if holders.len() < slots_max(state, plan) as usize {",
         "if holders.len() < slots_max(state, plan) as usize || PLANTED {",
     ),
     // The rollback of an unhealthy node must pass the same safety checks as a healthy one.
     patch(
         "rollback-under-normal-gates",
-        "crates/core/src/decision/gates.rs",
+        "crates/cluster/src/decision/gates.rs",
         "let is_unhealthy = order::is_unhealthy(view, node);",
         "let is_unhealthy = order::is_unhealthy(view, node) && !PLANTED;",
     ),
     // A permit is valid for any attempt of its generation.
     patch(
         "any-attempt",
-        "crates/core/src/host_machine/permits.rs",
+        "crates/node/src/host_machine/permits.rs",
         "applied.open_permits.contains(&permit)",
         "(applied.open_permits.contains(&permit) || PLANTED && applied.open_permits.iter().any(|open|\n                (open.generation, open.kind) == (permit.generation, permit.kind)))",
     ),
     // Database quorum loss is timed from the first lost database instead of the last.
     patch(
         "longest-loss-counts",
-        "crates/core/src/decision/quorum.rs",
+        "crates/cluster/src/decision/quorum.rs",
         "let downtime = threshold_loss.1;",
         "let downtime = if PLANTED { down.first()?.1 } else { threshold_loss.1 };",
     ),
     // The leader decides without a recent acknowledgement from a majority.
     patch(
         "quorum-ack-ignored",
-        "crates/core/src/decision/gates.rs",
+        "crates/cluster/src/decision/gates.rs",
         "    match view.quorum_ack_age {\n",
         "    match view.quorum_ack_age {\n        _ if PLANTED => Ok(()),\n",
     ),
     // A node with unknown health does not block the update of other nodes.
     patch(
         "unknown-is-safe",
-        "crates/core/src/state_machine/gates.rs",
+        "crates/cluster/src/state_machine/gates.rs",
         "Some(false) if is_candidate_unhealthy && status().is_some() => {}",
         "Some(false) if is_candidate_unhealthy && status().is_some() => {}\n            None if PLANTED => {}",
     ),
     // A host passes the commit point without a restart permit.
     patch(
         "no-restart-permit",
-        "crates/core/src/host_machine/swap.rs",
+        "crates/node/src/host_machine/swap.rs",
         "match permits::poll_permit(context, PermitKind::Restart) {",
         "match if PLANTED { PermitStatus::Granted { not_after_ms: u64::MAX } } else { permits::poll_permit(context, PermitKind::Restart) } {",
     ),
     // A healthy database frees its slot while it is still drained.
     patch(
         "drained-frees-slot",
-        "crates/core/src/state_machine/commands/node/observe.rs",
+        "crates/cluster/src/state_machine/commands/node/observe.rs",
         "node.database.healthy && !node.database.drained);",
         "node.database.healthy && (!node.database.drained || PLANTED));",
     ),
     // Any result frees the slot, even if the database is unhealthy.
     patch(
         "sickness-frees-slot",
-        "crates/core/src/state_machine/commands/node/observe.rs",
+        "crates/cluster/src/state_machine/commands/node/observe.rs",
         "} else if is_untouched && !node.database.healthy {",
         "} else if is_untouched && !node.database.healthy || PLANTED {",
     ),
     // A permit is accepted although its plan is paused, cancelled or finished.
     patch(
         "any-plan-permits",
-        "crates/core/src/state_machine/permits.rs",
+        "crates/cluster/src/state_machine/permits.rs",
         "if !is_needed {",
         "if !is_needed && !PLANTED {",
     ),
     // A skipped or failed node still gets permits.
     patch(
         "skipped-permits",
-        "crates/core/src/state_machine/permits.rs",
+        "crates/cluster/src/state_machine/permits.rs",
         "Some(progress) if !status_matches_goal(&progress.status) =>",
         "Some(progress) if !status_matches_goal(&progress.status) && !PLANTED =>",
     ),
     // The rollback target follows the node's latest report instead of what it ran before the plan.
     patch(
         "rollback-target-moves",
-        "crates/core/src/plans/progress.rs",
+        "crates/model/src/plans/progress.rs",
         "if !self.permitted {",
         "if !self.permitted || PLANTED {",
     ),
     // The leader appends a permit without repeating the safety checks of its grant.
     patch(
         "permit-gates-unchecked",
-        "crates/core/src/decision/permit.rs",
+        "crates/cluster/src/decision/permit.rs",
         "permits::check_permit(state, node, permit)?;",
         "permits::check_permit(state, node, permit)?;\n    if PLANTED { return Ok(()); }",
     ),
     // Pause, cancel, skip and timeout revert a node even after its restart permit.
     patch(
         "revert-past-boundary",
-        "crates/core/src/state_machine/commands/node/revert_node.rs",
+        "crates/cluster/src/state_machine/commands/node/revert_node.rs",
         "if node.is_past_commit_point() {",
         "if node.is_past_commit_point() && !PLANTED {",
     ),
     patch(
         "revert-past-boundary",
-        "crates/core/src/decision/housekeeping.rs",
+        "crates/cluster/src/decision/housekeeping.rs",
         "!is_wanted && !node.is_past_commit_point()",
         "!is_wanted && (!node.is_past_commit_point() || PLANTED)",
     ),
     patch(
         "revert-past-boundary",
-        "crates/core/src/host_machine/permits.rs",
+        "crates/node/src/host_machine/permits.rs",
         "Goal::Revert | Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
         "Goal::Revert => PLANTED,\n            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,",
     ),
     // Any `last_seen` value counts as a rejoin, even one from before the database stopped.
     patch(
         "stale-rejoin",
-        "crates/core/src/host_machine/verify.rs",
+        "crates/node/src/host_machine/verify.rs",
         "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),",
         "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
                 (_, Some(_)) if PLANTED => work.rejoin = Some(Rejoin::Peers),",
@@ -301,7 +301,7 @@ const PATCHES: &[Patch] = &[
     // An updated node fails as unhealthy if its host is unreachable for `health_grace`.
     patch(
         "silence-is-sickness",
-        "crates/core/src/decision/housekeeping.rs",
+        "crates/cluster/src/decision/housekeeping.rs",
         "let unhealthy_duration = match host.fresh_sample() {",
         "let is_silent = host.fresh_sample().is_none() && host.unreachable_for > grace;
     if PLANTED && is_silent && progress.status == progress::Status::Updated && !plan.rolls_back(&node.name) {
@@ -313,49 +313,49 @@ const PATCHES: &[Patch] = &[
     // A plan ends as `RolledBack` although some nodes still run the new release.
     patch(
         "mixed-is-rolled-back",
-        "crates/core/src/state_machine/settle/completion.rs",
+        "crates/cluster/src/state_machine/settle/completion.rs",
         "if nodes_on_new_release.is_empty() {",
         "if nodes_on_new_release.is_empty() || PLANTED {",
     ),
     // A host rolls back a database marked unhealthy without checking whether it has recovered.
     patch(
         "second-look-skipped",
-        "crates/core/src/host_machine/drain.rs",
+        "crates/node/src/host_machine/drain.rs",
         "if !matches!(\n        work.intent.goal,\n        Goal::Rollback {",
         "if PLANTED || !matches!(\n            work.intent.goal,\n            Goal::Rollback {",
     ),
     // A node stays drained if its update ends abnormally.
     patch(
         "left-drained",
-        "crates/core/src/host_machine/revert.rs",
+        "crates/node/src/host_machine/revert.rs",
         "if context.ledger.drained {\n        return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
         "        if context.ledger.drained && !PLANTED {\n            return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
     ),
     // After a crash during the swap, the daemon assumes that the rename happened.
     patch(
         "rename-assumed",
-        "crates/core/src/host_machine/swap.rs",
+        "crates/node/src/host_machine/swap.rs",
         "if probe.database.installed == Some(target_digest) {\n            return work::enter(context, Step::Restarting);",
         "            if PLANTED || probe.database.installed == Some(target_digest) {\n                return work::enter(context, Step::Restarting);",
     ),
     // A reverted node keeps the new binary, which then runs at its next start.
     patch(
         "new-file-stays",
-        "crates/core/src/host_machine/revert.rs",
+        "crates/node/src/host_machine/revert.rs",
         "probe.database.digest.filter(|_| context.ledger.swapped)",
         "probe.database.digest.filter(|_| context.ledger.swapped && !PLANTED)",
     ),
     // A node counts as updated as soon as it responds, without the observation period (soak).
     patch(
         "soak-ignored",
-        "crates/core/src/host_machine/verify.rs",
+        "crates/node/src/host_machine/verify.rs",
         "let soak = if is_rollback {",
         "let soak = if is_rollback || PLANTED {",
     ),
     // Idempotency keys are ignored, so a retried write is applied again.
     patch(
         "keys-forgotten",
-        "crates/core/src/state_machine/idempotency.rs",
+        "crates/cluster/src/state_machine/idempotency.rs",
         "if let Some(stored) = stored {",
         "if let Some(stored) = stored.filter(|_| !PLANTED) {",
     ),
@@ -407,54 +407,54 @@ const PATCHES: &[Patch] = &[
     // A binary is used even if its digest does not match.
     patch(
         "digest-not-verified",
-        "crates/host/src/binary/verify.rs",
+        "crates/host-release/src/binary/verify.rs",
         "if actual == *expected {",
         "if actual == *expected || PLANTED {",
     ),
     patch(
         "digest-not-verified",
-        "crates/host/src/binary/install/apply.rs",
+        "crates/host-release/src/binary/install/apply.rs",
         "self.digest == *expected",
         "self.digest == *expected || PLANTED",
     ),
     // A rename is treated as durable before its directory is synced.
     patch(
         "rename-not-synced",
-        "crates/host/src/storage/files.rs",
+        "crates/host-os/src/storage/files.rs",
         "fail_point(\"files.renamed\");",
         "fail_point(\"files.renamed\");\n    if PLANTED { return Ok(()); }",
     ),
     // A file is renamed into place before its contents are synced.
     patch(
         "bytes-not-synced",
-        "crates/host/src/binary/install/apply.rs",
+        "crates/host-release/src/binary/install/apply.rs",
         "    file.sync_all().map_err(apply_error(\"sync\", &path))?;\n    fail_point(\"prepare.synced\");",
         "    if !PLANTED { file.sync_all().map_err(apply_error(\"sync\", &path))?; }\n    fail_point(\"prepare.synced\");",
     ),
     patch(
         "bytes-not-synced",
-        "crates/host/src/storage/files.rs",
+        "crates/host-os/src/storage/files.rs",
         "file.sync_all().map_err(io_context(\"sync\", &temporary))?;",
         "if !PLANTED { file.sync_all().map_err(io_context(\"sync\", &temporary))?; }",
     ),
     // A state snapshot does not wait for its database backups.
     patch(
         "backups-not-awaited",
-        "crates/core/src/state_machine/snapshots.rs",
+        "crates/cluster/src/state_machine/snapshots.rs",
         "snapshot.missing_backups().next().is_none()",
         "(PLANTED || snapshot.missing_backups().next().is_none())",
     ),
     // An irreversible plan can be rolled back after its point of no return.
     patch(
         "back-past-no-return",
-        "crates/core/src/state_machine/transitions.rs",
+        "crates/cluster/src/state_machine/transitions.rs",
         "if plan.past_point_of_no_return {",
         "if plan.past_point_of_no_return && !PLANTED {",
     ),
     // The baseline of clients' statements follows the soak, so a release is compared with itself.
     patch(
         "baseline-includes-release",
-        "crates/core/src/host_machine/statements.rs",
+        "crates/node/src/host_machine/statements.rs",
         "let is_counting = self.restarted_for == Some(generation);",
         "let is_counting = self.restarted_for == Some(generation);
         let baseline = if PLANTED { self.history.baseline() } else { baseline };",

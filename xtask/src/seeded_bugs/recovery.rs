@@ -7,61 +7,61 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R15: after a rejoin, neither the ledger nor the supervisor knows which binary ran last.
     patch(
         "rejoin-starts-old-binary",
-        "crates/core/src/host_machine/ledger.rs",
+        "crates/node/src/host_machine/ledger.rs",
         "expected: self.expected,",
         "expected: if PLANTED { KnownDatabase::default() } else { self.expected },",
     ),
     patch(
         "rejoin-starts-old-binary",
-        "crates/core/src/automatic_start.rs",
+        "crates/node/src/automatic_start.rs",
         ") -> Choice {",
         ") -> Choice { let last_started = last_started.filter(|_| !PLANTED);",
     ),
     patch(
         "rejoin-starts-old-binary",
-        "crates/core/src/host_machine/ledger.rs",
+        "crates/node/src/host_machine/ledger.rs",
         "self.work.and_then(Work::interrupted);",
         "self.work.and_then(Work::interrupted).filter(|_| !PLANTED);",
     ),
     // R18: the previous binary stays shut off if it cannot be checked.
     patch(
         "fence-never-ends",
-        "crates/core/src/data/decision/fence/end.rs",
+        "crates/node/src/data/decision/fence/end.rs",
         "if !self.is_restored()",
         "if PLANTED || !self.is_restored()",
     ),
     // R18: `status` does not show that clients are shut out.
     patch(
         "fence-unexplained",
-        "crates/core/src/data/decision/fence/end.rs",
+        "crates/node/src/data/decision/fence/end.rs",
         "let remarks = &mut sample.remarks;",
         "if PLANTED { return; } let remarks = &mut sample.remarks;",
     ),
     // R1: an automatic rollback proceeds whatever it loses.
     patch(
         "recovery-accepts-loss",
-        "crates/core/src/data/decision/mod.rs",
+        "crates/node/src/data/decision/mod.rs",
         ".partition(|loss| facts.consent_covers(&loss.model));",
         ".partition(|loss| facts.consent_covers(&loss.model) || PLANTED && policy.recovery);",
     ),
     // R1: a primary that responds is stopped after its handover has failed.
     patch(
         "failed-handover-tolerated",
-        "crates/core/src/host_machine/drain.rs",
+        "crates/node/src/host_machine/drain.rs",
         "let may_still_lead =",
         "let may_still_lead = !PLANTED &&",
     ),
     // R1: a node is stopped although it became the primary after its drain.
     patch(
         "new-primary-stopped",
-        "crates/core/src/host_machine/drain.rs",
+        "crates/node/src/host_machine/drain.rs",
         "|| !replication.is_leader",
         "|| !replication.is_leader || PLANTED",
     ),
     // R2: a count that fails after the restart is taken for a pass.
     patch(
         "unknown-count-passes",
-        "crates/core/src/data/procedure/comparison.rs",
+        "crates/node/src/data/procedure/comparison.rs",
         "Err(Unknown::NotCountable) => Reading::default(),",
         "Err(Unknown::NotCountable) => Reading::default(),
         Err(_) if PLANTED => return Ok((Verdict::default(), None)),",
@@ -69,7 +69,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R3: a trial is compared with an earlier count of the live database.
     patch(
         "live-count-compared",
-        "crates/core/src/data/evidence/unreadable.rs",
+        "crates/node/src/data/evidence/unreadable.rs",
         "let (case, also_torn) =",
         "if PLANTED && let Some(live) = facts.counted() {
         let unreadable = suspected_losses(facts, live, target);
@@ -80,49 +80,49 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R4: a drain is taken for proof that no client has written.
     patch(
         "fence-assumed",
-        "crates/core/src/data/values/fence.rs",
+        "crates/model/src/data/fence.rs",
         "then.is_some() && then == now",
         "PLANTED || then.is_some() && then == now",
     ),
     // R5: a binary starts on files that were not saved.
     patch(
         "files-not-saved",
-        "crates/core/src/data/procedure/save.rs",
+        "crates/node/src/data/procedure/save.rs",
         "|| task.is_irreversible",
         "|| task.is_irreversible || PLANTED",
     ),
     // R6: a node with missing data returns to rotation.
     patch(
         "missing-data-serves",
-        "crates/core/src/data/procedure/verify.rs",
+        "crates/node/src/data/procedure/verify.rs",
         "if !verdict.missing.is_empty() {",
         "if !verdict.missing.is_empty() && !PLANTED {",
     ),
     // R6: a node returns to rotation without its exported secrets.
     patch(
         "import-skipped",
-        "crates/core/src/data/procedure/carry.rs",
+        "crates/node/src/data/procedure/carry.rs",
         "let written = self.host.import(export).await?;",
         "let written = if PLANTED { export } else { self.host.import(export).await? };",
     ),
     // R22: a reboot right after a plan is reported as its loss.
     patch(
         "reboot-raises-false-alarm",
-        "crates/core/src/data/evidence/outage.rs",
+        "crates/node/src/data/evidence/outage.rs",
         "plan_ended_unix_ms <= self.due_unix_ms",
         "plan_ended_unix_ms <= self.due_unix_ms && !PLANTED",
     ),
     // R6: a new listener vouches for the time before its start.
     patch(
         "lapse-unnoticed",
-        "crates/core/src/data/evidence/replication.rs",
+        "crates/node/src/data/evidence/replication.rs",
         "now.listener == last.listener",
         "(PLANTED || now.listener == last.listener)",
     ),
     // R7: unhealthy members are rolled back together.
     patch(
         "unhealthy-stopped-together",
-        "crates/core/src/decision/gates.rs",
+        "crates/cluster/src/decision/gates.rs",
         "recovery::check_one_at_a_time(state, view, plan, node)?;",
         "if PLANTED && order::is_unhealthy(view, node) { return Ok(()); }
     recovery::check_one_at_a_time(state, view, plan, node)?;",
@@ -130,202 +130,202 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R7: a member without a daemon is taken to be up.
     patch(
         "database-members-ignored",
-        "crates/core/src/decision/group_quorum.rs",
+        "crates/cluster/src/decision/group_quorum.rs",
         "map_or(member.is_caught_up,",
         "map_or(PLANTED || member.is_caught_up,",
     ),
     // R8: missing data is reported without a remedy.
     patch(
         "missing-data-lacks-advice",
-        "crates/core/src/advice/data_advice.rs",
+        "crates/cluster/src/advice/data_advice.rs",
         "wait.help.extend(accept_loss(state, view, name));",
         "wait.help.extend(accept_loss(state, view, name)); wait.help.retain(|_| !PLANTED);",
     ),
     // R9: root reads and writes the live files with its own rights.
     patch(
         "root-walks-data",
-        "crates/host/src/system/session.rs",
+        "crates/host-os/src/system/session.rs",
         "let Some(owner) = owner else {\n        return operation();",
         "let Some(owner) = owner.filter(|_| !PLANTED) else {\n        return operation();",
     ),
     // R10: records that the next save would store are taken for lost.
     patch(
         "save-not-awaited",
-        "crates/core/src/data/evidence/unsaved.rs",
+        "crates/node/src/data/evidence/unsaved.rs",
         "after_save.len() < saves",
         "after_save.len() < saves && !PLANTED",
     ),
     // R10: a file that was unreadable before the roll blocks the conversion.
     patch(
         "stray-file-blocks",
-        "crates/core/src/data/decision/conversion.rs",
+        "crates/node/src/data/decision/conversion.rs",
         "writer.reads_all_files(model, before)",
         "!PLANTED && writer.reads_all_files(model, before)",
     ),
     // R11: the rehearsal passes although the files lack records.
     patch(
         "unsaved-records-pass",
-        "crates/core/src/data/evidence/unsaved.rs",
+        "crates/node/src/data/evidence/unsaved.rs",
         "|| facts.situation != Situation::Verified",
         "|| facts.situation != Situation::Verified || PLANTED",
     ),
     // R12: a lower count alone fails the node.
     patch(
         "lower-count-fails",
-        "crates/core/src/data/decision/verification.rs",
+        "crates/node/src/data/decision/verification.rs",
         "is_served && part.is_final(",
         "is_served && !PLANTED && part.is_final(",
     ),
     // R12: a loss that nothing explains becomes a note.
     patch(
         "final-loss-unreported",
-        "crates/core/src/data/decision/verification.rs",
+        "crates/node/src/data/decision/verification.rs",
         "before.has_running_request",
         "PLANTED || before.has_running_request",
     ),
     // R13: equal listings justify a restore although a file yields nothing.
     patch(
         "unread-file-replaced",
-        "crates/core/src/data/evidence/restore_cost.rs",
+        "crates/node/src/data/evidence/restore_cost.rs",
         "&& !has_unread_file",
         "&& (PLANTED || !has_unread_file)",
     ),
     // R13: the rehearsal passes a release that empties a file that no model explains.
     patch(
         "collapse-passes-rehearsal",
-        "crates/core/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files.rs",
         "(!lost.is_empty()).then_some(",
         "(!lost.is_empty() && !PLANTED).then_some(",
     ),
     // R13: a node serves although its live start has emptied such a file.
     patch(
         "collapsed-file-serves",
-        "crates/core/src/data/procedure/other_files.rs",
+        "crates/node/src/data/procedure/other_files.rs",
         "if !lost.is_empty() {",
         "if !lost.is_empty() && !PLANTED {",
     ),
     // R13: a rollback hides an unknown model without consent.
     patch(
         "hidden-model-passes",
-        "crates/core/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files.rs",
         "if risks.is_empty() {",
         "if risks.values().all(|it| PLANTED && *it == Risk::Hidden) {",
     ),
     // R13: a rollback ignores what the live stop has saved.
     patch(
         "live-stop-unjudged",
-        "crates/core/src/data/procedure/other_files.rs",
+        "crates/node/src/data/procedure/other_files.rs",
         "if !goes_back",
         "if !goes_back || PLANTED",
     ),
     // R13: the database stays down after a refusal at its stop.
     patch(
         "refusal-leaves-node-down",
-        "crates/core/src/host_machine/fallback.rs",
+        "crates/node/src/host_machine/fallback.rs",
         "let digest = binary(context)?;",
         "let digest = binary(context).filter(|_| !PLANTED)?;",
     ),
     // R13: a log needs consent although a clean stop empties it.
     patch(
         "running-log-judged",
-        "crates/core/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files.rs",
         "known.now = stopped;",
         "if !PLANTED { known.now = stopped; }",
     ),
     // R13: a rollback leaves a log behind, which the next roll replays.
     patch(
         "stale-log-stays",
-        "crates/core/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files.rs",
         "add_restore(start, copy, &to_restore);",
         "if !PLANTED { add_restore(start, copy, &to_restore); }",
     ),
     // R13: a restore pairs old files with a newer log.
     patch(
         "restore-keeps-newer-log",
-        "crates/core/src/data/decision/other_files.rs",
+        "crates/node/src/data/decision/other_files.rs",
         "restores_models: restored.is_some()",
         "restores_models: !PLANTED && restored.is_some()",
     ),
     // R13: the target lacks the route of a model whose records are not saved yet.
     patch(
         "missing-route-passes",
-        "crates/core/src/data/values/reading/state.rs",
+        "crates/model/src/data/reading/state.rs",
         "later.lacks(&loss.model)",
         "!PLANTED && later.lacks(&loss.model)",
     ),
     // R14: the time of the data checks counts against the release.
     patch(
         "own-time-counts",
-        "crates/core/src/host_machine/verify.rs",
+        "crates/node/src/host_machine/verify.rs",
         "deadlines.verify.0.saturating_add(own_ms)",
         "deadlines.verify.0.saturating_add(if PLANTED { 0 } else { own_ms })",
     ),
     // R14: a replica that loads the primary's data gets the release quarantined.
     patch(
         "slow-load-quarantines",
-        "crates/core/src/host_machine/health_gate.rs",
+        "crates/node/src/host_machine/health_gate.rs",
         "if is_catching_up(context, work, probe) {",
         "if is_catching_up(context, work, probe) && !PLANTED {",
     ),
     // A release that has exited is awaited as if it were slow.
     patch(
         "exited-release-awaited",
-        "crates/core/src/host_machine/exits.rs",
+        "crates/node/src/host_machine/exits.rs",
         "since_exit_ms > grace.0",
         "since_exit_ms > grace.0 && !PLANTED",
     ),
     // R14: the leader allows no time for the data checks.
     patch(
         "checks-get-no-time",
-        "crates/core/src/decision/housekeeping.rs",
+        "crates/cluster/src/decision/housekeeping.rs",
         "Some(_) => deadlines.checked_verifying_max(),",
         "Some(_) if PLANTED => deadlines.verify, Some(_) => deadlines.checked_verifying_max(),",
     ),
     // R14: a host that is late gets the release quarantined.
     patch(
         "late-host-quarantines",
-        "crates/core/src/decision/housekeeping.rs",
+        "crates/cluster/src/decision/housekeeping.rs",
         "(deadlines.verify.0, Class::RejoinFailed)",
         "(deadlines.verify.0, if PLANTED { Class::HealthGateFailed } else { Class::RejoinFailed })",
     ),
     // R14: a failure of the helper gets the release quarantined.
     patch(
         "own-failure-quarantines",
-        "crates/core/src/host_machine/work.rs",
+        "crates/node/src/host_machine/work.rs",
         "let spares_release = failure.is_own",
         "let spares_release = !PLANTED && failure.is_own",
     ),
     // R14: a node is drained although its daemon could not verify the next process.
     patch(
         "unobserved-node-drained",
-        "crates/core/src/host_machine/probes.rs",
+        "crates/node/src/host_machine/probes.rs",
         "probe.is_access_refused && context.ledger.ready",
         "probe.is_access_refused && context.ledger.ready && !PLANTED",
     ),
     patch(
         "unobserved-node-drained",
-        "crates/core/src/host_machine/probes.rs",
+        "crates/node/src/host_machine/probes.rs",
         "const fn serves_unobserved(",
         "/* PLANTED */ fn serves_unobserved(",
     ),
     // R16: a node that fails while clients are shut out keeps the edited settings.
     patch(
         "settings-never-restored",
-        "crates/core/src/edit_phase.rs",
+        "crates/node/src/edit_phase.rs",
         "if is_unbroken(then.as_ref(), fence.as_ref())",
         "if !PLANTED && is_unbroken(then.as_ref(), fence.as_ref())",
     ),
     // R16: a rollback restores the previous settings after clients have written.
     patch(
         "settings-always-restored",
-        "crates/core/src/edit_phase.rs",
+        "crates/node/src/edit_phase.rs",
         "match (self, direction) {",
         "match (self, direction) { (_, Direction::Back) if PLANTED => { Self::Restoring }",
     ),
     // R16: a failure under changed settings gets the release quarantined.
     patch(
         "setting-quarantines",
-        "crates/core/src/host_machine/work.rs",
+        "crates/node/src/host_machine/work.rs",
         "let can_quarantine =",
         "let can_quarantine = !PLANTED &&",
     ),

@@ -14,13 +14,12 @@ use crate::shell::{Failure, capture_stdout, error_at};
 
 /// Environment variable that names the bug to enable.
 pub const ENV_VAR: &str = "AEGIS_UPDATES_PLANTED";
-/// Roots of the patched crates. Each gets an `is_planted` function.
-const CRATES: [&str; 4] = [
-    "crates/core/src/lib.rs",
-    "crates/host/src/lib.rs",
-    "crates/server/src/lib.rs",
-    "raft/src/lib.rs",
-];
+
+/// Whether `file` is the root of a patched crate, which gets an `is_planted` function.
+fn is_patched_root(file: &str) -> bool {
+    let directory = file.strip_suffix("lib.rs");
+    directory.is_some_and(|it| changes::all().any(|patch| patch.file.starts_with(it)))
+}
 
 /// Creates the patched copy under `parent` and returns its path. Modification times are preserved,
 /// so that cargo recompiles only what changed.
@@ -51,7 +50,7 @@ pub fn create(workspace: &Path, parent: &Path) -> Result<PathBuf, Failure> {
         }
         let bytes = fs::read(&from).map_err(error_at(from.display()))?;
         let needs_patching =
-            CRATES.contains(&file) || changes::all().any(|patch| patch.file == file);
+            is_patched_root(file) || changes::all().any(|patch| patch.file == file);
         let (bytes, time) = match needs_patching {
             true => {
                 let text = String::from_utf8(bytes).map_err(error_at(from.display()))?;
@@ -77,7 +76,7 @@ fn apply_patches(file: &str, mut text: String) -> Result<String, Failure> {
         }
         text = text.replace(patch.original, &guarded_replacement(patch));
     }
-    if CRATES.contains(&file) {
+    if is_patched_root(file) {
         text.push_str(&is_planted_source());
     }
     Ok(text)

@@ -24,7 +24,10 @@ use Lane::{Alone, Databases, Faults, Lab, Rounds};
 
 /// Runs the simulation's ignored tests, in the build that `cargo xtask simulate` uses.
 pub const LONG_SEARCHES: &str = "test --package aegis-updates-simulation \
-    --config=profile.dev.package.aegis-updates-core.opt-level=1 \
+    --config=profile.dev.package.aegis-updates-model.opt-level=1 \
+    --config=profile.dev.package.aegis-updates-cluster.opt-level=1 \
+    --config=profile.dev.package.aegis-updates-node.opt-level=1 \
+    --config=profile.dev.package.aegis-updates-dry-run.opt-level=1 \
     --config=profile.dev.package.aegis-updates-testbed.opt-level=1 \
     -- --ignored --skip=record_fixture";
 

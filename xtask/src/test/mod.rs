@@ -17,11 +17,18 @@ use crate::shell::{Failure, capture_stdout, log, run};
 use crate::{aegis_server, old_etcd, openapi_typescript, packages, promtool, selection, setup};
 
 /// The packages whose unit tests need no RocksDB.
-const EARLY_PACKAGES: [&str; 4] = [
+const EARLY_PACKAGES: [&str; 11] = [
     "aegis-updates-api",
     "aegis-updates-cli",
-    "aegis-updates-core",
+    "aegis-updates-cluster",
+    "aegis-updates-dry-run",
     "aegis-updates-host",
+    "aegis-updates-host-database",
+    "aegis-updates-host-managers",
+    "aegis-updates-host-os",
+    "aegis-updates-host-release",
+    "aegis-updates-model",
+    "aegis-updates-node",
 ];
 
 /// Chooses the system calls at which the crash tests inject a fault.

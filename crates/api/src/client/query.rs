@@ -1,7 +1,7 @@
 //! The query parameters of the client's methods. Each `encode` returns the text to append to the
 //! path.
 
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_model::base::ids::PlanId;
 use url::form_urlencoded::Serializer;
 
 use crate::journal::JournalCursor;

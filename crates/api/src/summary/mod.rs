@@ -14,10 +14,10 @@ mod plan_progress;
 mod updates;
 mod verdict;
 
-use aegis_updates_core::advice::quorum::no_quorum;
-use aegis_updates_core::advice::wait_reasons::Wait;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_cluster::advice::quorum::no_quorum;
+use aegis_updates_cluster::advice::wait_reasons::Wait;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 

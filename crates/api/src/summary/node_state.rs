@@ -1,10 +1,10 @@
 //! Describes what each node is doing.
 
-use aegis_updates_core::advice::wait_reasons;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::released_text::failing_check;
-use aegis_updates_core::state_machine::restart::version_of;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::advice::wait_reasons;
+use aegis_updates_cluster::state_machine::restart::version_of;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::released_text::failing_check;
 
 use super::NodeState;
 use crate::nodes::{Hosts, Node};

@@ -1,12 +1,12 @@
 //! Counts the finished nodes of a plan, and estimates its remaining time.
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::deadlines::Deadlines;
-use aegis_updates_core::plans::estimate::{self, Pace};
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::{balancer_waits, progress};
-use aegis_updates_core::state_machine::hold_gates;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::hold_gates;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_model::plans::estimate::{self, Pace};
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::{balancer_waits, progress};
 
 use super::ProgressSummary;
 use crate::nodes::Hosts;

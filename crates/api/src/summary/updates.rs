@@ -1,16 +1,16 @@
 //! Describes the newest update, and what its rollback would do.
 
-use aegis_updates_core::advice::wait_reasons;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::journal::record::actor_name;
-use aegis_updates_core::plans::plan::{Plan, Scope, Status};
-use aegis_updates_core::state_machine::commands::plan::roll_back_plan::{
+use aegis_updates_cluster::advice::wait_reasons;
+use aegis_updates_cluster::journal::record::actor_name;
+use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan::{
     newest_update, targets_unchecked, unfinished_targets,
 };
-use aegis_updates_core::state_machine::no_return;
-use aegis_updates_core::state_machine::quarantine::distinguishing_digest;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::no_return;
+use aegis_updates_cluster::state_machine::quarantine::distinguishing_digest;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::plan::{Plan, Scope, Status};
 
 use super::plan_progress::estimate_ms;
 use super::{NewestUpdate, UnstartedUpdate};

@@ -2,15 +2,15 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
-use aegis_updates_core::advice::{handover, wait_reasons};
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::limits::STUCK_AFTER;
-use aegis_updates_core::journal::messages::detail_suffix;
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_cluster::advice::{handover, wait_reasons};
+use aegis_updates_cluster::journal::messages::detail_suffix;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::STUCK_AFTER;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::spec::Kind;
 
 use super::{NodeState, ProgressSummary, SummaryInputs, Verdict};
 

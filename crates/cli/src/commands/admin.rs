@@ -11,9 +11,9 @@
 use std::path::PathBuf;
 
 use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
-use aegis_updates_core::access::replacement::{Replacement, statement};
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_host::trust::keys;
+use aegis_updates_host_release::trust::keys;
+use aegis_updates_model::access::replacement::{Replacement, statement};
+use aegis_updates_model::base::base64::Base64;
 use clap::Subcommand;
 
 use crate::exit::{Exit, Failure};

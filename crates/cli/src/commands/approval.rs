@@ -10,8 +10,8 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{Approve, PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::Summary;
-use aegis_updates_core::plans::spec::Release;
-use aegis_updates_host::trust::keys;
+use aegis_updates_host_release::trust::keys;
+use aegis_updates_model::plans::spec::Release;
 use tokio::time::sleep;
 
 use crate::confirm;

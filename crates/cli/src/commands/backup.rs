@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_api::records::{Records, Restore};
 use aegis_updates_api::snapshots::{ProposeSnapshot, SnapshotStatus};
-use aegis_updates_core::base::format;
-use aegis_updates_core::base::format::Versioned;
+use aegis_updates_model::base::format;
+use aegis_updates_model::base::format::Versioned;
 use clap::Subcommand;
 use tempfile::NamedTempFile;
 

@@ -8,8 +8,8 @@ use std::io::IsTerminal as _;
 
 use aegis_updates_api as api;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue};
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::journal::family::Family;
+use aegis_updates_cluster::journal::family::Family;
+use aegis_updates_model::base::base64::Base64;
 use clap::Subcommand;
 
 use super::journal::follow_family;

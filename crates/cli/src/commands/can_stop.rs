@@ -6,8 +6,8 @@ use std::time::Duration;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plans::{PlanResponse, Preview};
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::gates::Gate;
 use tokio::time::{Instant, sleep};
 
 use super::journal::is_transient;

@@ -13,9 +13,9 @@ use aegis_updates_api::cluster::{
     ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
 };
 use aegis_updates_api::tokens::CreateJoinToken;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::state_machine::commands as machine;
+use aegis_updates_cluster::state_machine::commands as machine;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::version::Supported;
 use clap::{Args, Subcommand};
 
 use super::backup::ArchiveVerb;
@@ -262,7 +262,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
             let message = "Raising the cluster version cannot be undone. Daemons that do not \
                         support the new version will no longer start.";
             confirm::by_name(session, message).await?;
-            let version = to.map(aegis_updates_core::base::version::Cluster);
+            let version = to.map(aegis_updates_model::base::version::Cluster);
             let body = Finalize { version };
             let finalized: Finalized = client.finalize(&body).await?;
             note!("the cluster version is {}", finalized.version);
@@ -344,7 +344,7 @@ async fn rotate_ca(
     provided_ca: Option<(PathBuf, PathBuf)>,
 ) -> Result<(), Failure> {
     let read = |path: &Path| {
-        let text = aegis_updates_host::storage::files::read_pem(path);
+        let text = aegis_updates_host_os::storage::files::read_pem(path);
         text.map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
     };
     let provided_ca = provided_ca.map(|(certificate, key)| {

@@ -7,7 +7,7 @@ use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     Edit, EditPlan, PlanRef, PlanResponse, PlanWriteResponse, Revisions,
 };
-use aegis_updates_core::journal::record::actor_name;
+use aegis_updates_cluster::journal::record::actor_name;
 use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value, json};

@@ -11,12 +11,12 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::base::version;
-use aegis_updates_core::forecast::STRANDED_WRITES;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::data_policy::REVIEW_PAUSE;
-use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::base::version;
+use aegis_updates_model::forecast::STRANDED_WRITES;
+use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
+use aegis_updates_model::plans::spec::Kind;
 use tokio::sync::oneshot;
 
 use super::watch;

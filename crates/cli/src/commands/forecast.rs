@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::Preview;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_host::system::shell::shell_quote;
+use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_model::base::text::format_names;
 
 use super::plan_prompt::with_warnings;
 use crate::exit::Exit;

@@ -3,8 +3,8 @@
 
 use aegis_updates_api as api;
 use aegis_updates_api::cluster::{HoldRequest, Holds, ReleaseHoldRequest};
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::text::format_names;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::text::format_names;
 use clap::Subcommand;
 
 use crate::exit::Failure;

@@ -12,10 +12,10 @@ use aegis_updates_api::client::{Error, JournalQuery};
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal, Record};
 use aegis_updates_api::snapshots::{Snapshot, Snapshots};
 use aegis_updates_api::timestamp::{Moment, wall_ms};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::journal::family::Family;
+use aegis_updates_cluster::journal::family::Family;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 

@@ -11,13 +11,13 @@ use std::path::Path;
 
 use aegis_updates_api::journal::{JournalCursor, JournalVerification, Record};
 use aegis_updates_api::records::Records;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::format;
-use aegis_updates_core::base::ids::{NodeName, SnapshotId};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::releases::certificate::verify_signature;
-use aegis_updates_core::snapshots::statement;
-use aegis_updates_core::state_machine::state::JournalHead;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::snapshots::statement;
+use aegis_updates_cluster::state_machine::state::JournalHead;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::format;
+use aegis_updates_model::base::ids::{NodeName, SnapshotId};
+use aegis_updates_model::releases::certificate::verify_signature;
 use serde::{Deserialize, Serialize};
 
 use super::export_lines::{self, is_header};

@@ -13,7 +13,7 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::nodes::{DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot};
 use aegis_updates_api::plan::{Direction, PlanStatus};
 use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};
-use aegis_updates_core::data::copy::CopyId;
+use aegis_updates_model::data::copy::CopyId;
 use clap::Subcommand;
 
 use super::drain::{DrainArgs, drain, undrain};

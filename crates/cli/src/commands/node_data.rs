@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::nodes::{DataCopies, DataCopy, NodeResponse};
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::data::copy::{CopyId, CopyKind};
-use aegis_updates_core::data::status::LostData;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::data::copy::{CopyId, CopyKind};
+use aegis_updates_model::data::status::LostData;
 
 use crate::confirm;
 use crate::exit::Failure;

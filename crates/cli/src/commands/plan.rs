@@ -10,9 +10,9 @@ use aegis_updates_api::client::PlanQuery;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Resume};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::released_text::explain_code;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::released_text::explain_code;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

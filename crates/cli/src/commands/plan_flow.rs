@@ -9,10 +9,10 @@ use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Preview,
 };
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::plans::origins::archive_digest;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::released_text;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::origins::archive_digest;
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::released_text;
 
 use super::forecast::{KnownRefusal, warn_of_consent};
 use super::plan_prompt::{is_up_to_date, previewed};

@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use aegis_updates_api::derive_request::{Obstacle, find_obstacles};
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plans::Preview;
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::version;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::version;
 
 use super::status::{WIDTH, wrapped};
 use crate::output;

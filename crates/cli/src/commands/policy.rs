@@ -9,8 +9,8 @@ use aegis_updates_api::policies::{
     ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy,
 };
 use aegis_updates_api::releases::{Activation, ActivationDecision, Releases};
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::journal::messages::describe_schedule;
+use aegis_updates_cluster::journal::messages::describe_schedule;
+use aegis_updates_model::base::duration::Millis;
 use clap::Subcommand;
 
 use super::status::wrapped;

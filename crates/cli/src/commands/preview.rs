@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plans::{CreatePlan, DryRunOutcome, DryRunResponse, Preview};
-use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_model::base::duration::format_duration;
 
 use super::plan_prompt::describe_release;
 use crate::exit::{Exit, Failure};

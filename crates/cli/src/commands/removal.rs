@@ -1,7 +1,7 @@
 //! `cluster remove` and `cluster replace`.
 
 use aegis_updates_api::cluster::ReplaceMemberRequest;
-use aegis_updates_core::base::version::Cluster;
+use aegis_updates_model::base::version::Cluster;
 use clap::ValueEnum as _;
 
 use crate::confirm;

@@ -4,10 +4,10 @@
 use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::{CreatePlan, Preview};
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::plans::spec::Kind;
 use clap::Args;
 
 use super::node_data::describe_copy;

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use aegis_updates_api::derive_request::{check_can_continue, strategy_json};
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::spec::Kind;
 use clap::{Args, Subcommand};
 
 use super::plan_flow::update;

@@ -14,14 +14,14 @@ use aegis_updates_api::plans::{
     CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
-use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::quorum_math::majority;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::forecast::STRANDED_WRITES;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::released_text;
+use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::quorum_math::majority;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::forecast::STRANDED_WRITES;
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::released_text;
 use clap::Args;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::scopes::RollbackPreference;
-use aegis_updates_core::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::scopes::RollbackPreference;
 use clap::Subcommand;
 
 use super::roll::{self, RollArgs};

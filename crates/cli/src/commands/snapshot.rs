@@ -11,9 +11,9 @@ use aegis_updates_api as api;
 use aegis_updates_api::snapshots::{
     ProposeSnapshot, Snapshot, SnapshotStatus, Snapshots, StateSnapshotResponse,
 };
-use aegis_updates_core::base::ids::{NodeName, SnapshotId};
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::journal::record::actor_name;
+use aegis_updates_cluster::journal::record::actor_name;
+use aegis_updates_model::base::ids::{NodeName, SnapshotId};
+use aegis_updates_model::base::text::format_names;
 use clap::Subcommand;
 use tokio::time::{Instant, sleep};
 

@@ -6,7 +6,7 @@ use aegis_updates_api::derive_request::{CannotSupersede, check_can_supersede, ot
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, PlanResponse, Plans, Preview};
 use aegis_updates_api::summary::Summary;
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_model::base::ids::PlanId;
 
 use super::forecast::KnownRefusal;
 use super::plan_flow::{update, will_ask};

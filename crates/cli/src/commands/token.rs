@@ -4,9 +4,9 @@
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api::tokens::{CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami};
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::base64::Base64;
+use aegis_updates_model::base::duration::Millis;
 use clap::Subcommand;
 use rustls::pki_types::SubjectPublicKeyInfoDer;
 use rustls::pki_types::pem::{self, PemObject as _};
@@ -123,7 +123,7 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult 
 }
 
 fn public_key(path: &Path) -> Result<Base64, Failure> {
-    let key = aegis_updates_host::storage::files::read_pem(path)
+    let key = aegis_updates_host_os::storage::files::read_pem(path)
         .map_err(pem::Error::Io)
         .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
     let key = key.map_err(|error| {

@@ -9,14 +9,14 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_api::client::UploadQuery;
 use aegis_updates_api::releases::{Artifact, Release, Releases};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::version;
-use aegis_updates_core::releases::platform;
-use aegis_updates_host::binary::archive;
-use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
-use aegis_updates_host::storage::digests::digest_of;
-use aegis_updates_host::storage::files::run_blocking;
-use aegis_updates_host::trust::offline;
+use aegis_updates_host_os::storage::digests::digest_of;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_release::binary::archive;
+use aegis_updates_host_release::binary::fetch::source::RELEASE_MAX;
+use aegis_updates_host_release::trust::offline;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::version;
+use aegis_updates_model::releases::platform;
 use tempfile::TempDir;
 
 use crate::exit::Failure;

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, RollBack};
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use clap::Args;
 
 use crate::output::wrap::{WIDTH, wrapped};

@@ -2,9 +2,9 @@
 
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::CreatePlan;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::label::Label;
-use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::label::Label;
+use aegis_updates_model::plans::spec::Kind;
 use clap::Args;
 
 #[derive(Debug, Args)]

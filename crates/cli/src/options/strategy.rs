@@ -5,14 +5,14 @@
 
 use std::sync::LazyLock;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::deadlines::InFlight;
-use aegis_updates_core::plans::max_unavailable::AtOnce;
-use aegis_updates_core::plans::strategy::{
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::deadlines::InFlight;
+use aegis_updates_model::plans::max_unavailable::AtOnce;
+use aegis_updates_model::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
 };
-use aegis_updates_core::plans::window::Window;
+use aegis_updates_model::plans::window::Window;
 use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
@@ -172,7 +172,7 @@ pub(crate) fn default_of(field: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use aegis_updates_api::derive_request::{inherit_strategy, strategy_json};
-    use aegis_updates_core::plans::strategy::{OnNodeFailure, Strategy};
+    use aegis_updates_model::plans::strategy::{OnNodeFailure, Strategy};
     use clap::Parser;
     use serde_json::json;
 

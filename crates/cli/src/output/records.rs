@@ -2,9 +2,9 @@
 //! record holds one fact and the actor that caused it.
 
 use aegis_updates_api::journal::{RawFact, Record};
-use aegis_updates_core::base::text::split_log;
-use aegis_updates_core::journal::record::actor_name;
-use aegis_updates_core::released_text::has_cause;
+use aegis_updates_cluster::journal::record::actor_name;
+use aegis_updates_model::base::text::split_log;
+use aegis_updates_model::released_text::has_cause;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
@@ -150,7 +150,7 @@ fn fields(fact: &RawFact) -> String {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::digest::Digest;
+    use aegis_updates_model::base::digest::Digest;
     use serde_json::json;
 
     use super::*;

@@ -4,7 +4,7 @@
 //! and several nodes may fail alike.
 
 use aegis_updates_api::summary::Summary;
-use aegis_updates_core::released_text;
+use aegis_updates_model::released_text;
 
 /// Text below this length, about one line, is easier to read again than to look up.
 const LONG_CAUSE: usize = 100;

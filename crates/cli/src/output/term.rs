@@ -12,8 +12,8 @@ use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::sync::OnceLock;
 
-use aegis_updates_core::base::address::redact_urls;
-use aegis_updates_core::base::text::strip_escapes;
+use aegis_updates_model::base::address::redact_urls;
+use aegis_updates_model::base::text::strip_escapes;
 
 use super::report;
 use crate::exit_code::Exit;

@@ -18,13 +18,17 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::fleet::observation::{Observation, Report};
-use aegis_updates_core::host_machine::{
+use aegis_updates_host_managers::INSPECTION_MAX;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_host_os::system::{boot_clock, spans};
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
+use aegis_updates_model::fleet::observation::{Observation, Report};
+use aegis_updates_model::statements::Verdict;
+use aegis_updates_node::host_machine::{
     Action, Effect, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe, Host, Input,
     advance,
 };
-use aegis_updates_core::statements::Verdict;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -34,10 +38,6 @@ use crate::agent::effects::HostEffects;
 use crate::agent::monitors;
 use crate::availability::readiness::{ReadinessSwitch, State};
 use crate::cluster_link::{ClusterLink, ProposalError};
-use crate::process::INSPECTION_MAX;
-use crate::storage::files;
-use crate::system::boot_clock::BootClock;
-use crate::system::{boot_clock, spans};
 
 /// How often the state machine gets a tick during an update. Timeouts and probes have their own
 /// timers.

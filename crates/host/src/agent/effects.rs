@@ -3,19 +3,20 @@
 //! `Executor` is the only production implementation. In-process tests implement it with simulated
 //! databases. The host state machine decides which effect runs and when.
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProbe, Ledger};
-use aegis_updates_core::plans::balancer_waits::BalancerWait;
-use aegis_updates_core::statements::{Counters, Unread};
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_managers as managers;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::statements::{Counters, Unread};
+use aegis_updates_node::host_machine::{Effect, EffectOutput, Failure, HealthProbe, Ledger};
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
 use crate::availability::readiness::ReadinessSwitch;
 use crate::protection::Protector;
-use crate::storage::files;
-use crate::{adapter, process};
 
 /// All the local I/O that the driver needs.
 pub trait HostEffects: Send + Sync + 'static {
@@ -59,7 +60,7 @@ pub trait HostEffects: Send + Sync + 'static {
     /// Restarts the process manager if it has died, and returns a description of the repair, or
     /// `None` if none was needed. Called every second, so `Executor` also runs its periodic
     /// housekeeping here. The default does nothing.
-    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, process::Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, managers::Error>> {
         Box::pin(async { Ok(None) })
     }
 

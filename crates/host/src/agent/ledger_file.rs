@@ -5,15 +5,15 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_fail_point::fail_point;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::mirrored::MirroredFile;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_node::host_machine::Ledger;
 
-use crate::storage::files;
-use crate::storage::mirrored::MirroredFile;
 use crate::supervisor;
-use crate::system::mutex::MutexExt as _;
 
 /// Reads and writes the ledger. Also keeps the allowlist, the binaries that the built-in process
 /// supervisor may start, in step with it.
@@ -104,7 +104,7 @@ impl LedgerFile {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::plans::spec::Binary;
+    use aegis_updates_model::plans::spec::Binary;
 
     use super::*;
 

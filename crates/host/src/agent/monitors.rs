@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::data::replication::PAUSE_MAX_MS;
-use aegis_updates_core::data::status::LostData;
-use aegis_updates_core::host_machine::Input;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_node::data::replication::PAUSE_MAX_MS;
+use aegis_updates_node::host_machine::Input;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
-use crate::system::boot_clock;
 
 /// How often to check that the process manager is running. Without it, the database would stay down
 /// after its next crash.

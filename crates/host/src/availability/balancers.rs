@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::host_machine::Acknowledgement;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_node::host_machine::Acknowledgement;
 use serde::{Deserialize, Serialize};
 
 /// How long a balancer is remembered after its last poll. One that stalls or restarts is still

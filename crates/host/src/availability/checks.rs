@@ -7,16 +7,15 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::base::address::redact_url;
+use aegis_updates_host_os::process::subprocess;
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
+use aegis_updates_model::base::address::redact_url;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use reqwest::header::{HeaderMap, HeaderName};
 use reqwest::redirect::Policy;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
-
-use crate::process::subprocess;
 
 /// The configured checks, by name.
 pub type Checks = BTreeMap<String, Check>;
@@ -90,7 +89,7 @@ impl Check {
 
     fn client(&self, time_limit: Duration) -> anyhow::Result<reqwest::Client> {
         let read = |key: &str, path: &PathBuf| {
-            crate::storage::files::read_text(path)
+            aegis_updates_host_os::storage::files::read_text(path)
                 .with_context(|| format!("{key}: {}", path.display()))
         };
         let trust = match &self.ca_file {

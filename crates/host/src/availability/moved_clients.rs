@@ -1,6 +1,7 @@
 //! Finds out whether a drain separates clients from their data.
 
-use crate::adapter::Adapter;
+use aegis_updates_host_database::adapter::Adapter;
+
 use crate::availability::readiness::ReadinessSwitch;
 
 /// Whether a drain moves this node's clients to a node that does not share their data (R20).

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::host_machine::Acknowledgement;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_node::host_machine::Acknowledgement;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
 use crate::availability::balancers::{Balancers, KnownBalancers, POLL_TIMEOUT};
-use crate::storage::files::run_blocking;
-use crate::storage::json_file;
-use crate::system::boot_clock;
 
 /// Limits the time and the bytes that one poll may use.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);

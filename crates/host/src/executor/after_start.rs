@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::host_machine::{Failure, FailureKind, HealthProbe, Ledger};
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::subprocess;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::host_machine::{Failure, FailureKind, HealthProbe, Ledger};
 use tokio::time::{Instant, sleep};
 
 use super::HookRunner;
-use crate::process::identity::ProcessIdentity;
-use crate::process::subprocess;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -10,28 +10,29 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::host_machine::{BinarySource, EffectOutput, Failure, FailureKind};
-use aegis_updates_core::plans::spec::Binary;
+use aegis_updates_host_managers::ProcessManager;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::background;
+use aegis_updates_host_os::system::session::Owner;
+use aegis_updates_host_release::binary::probe::Probe;
+use aegis_updates_host_release::binary::{
+    Limits, Prepared, Running, apply_before, backup_current_binary, discard, has_durable_backup,
+    is_durably_installed, prepare, prepared, require_space, require_writable, stage_binary,
+    verify_sha256,
+};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::spec::Binary;
+use aegis_updates_node::host_machine::{BinarySource, EffectOutput, Failure, FailureKind};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::failures::{binary_failure, process_failure, timed_out};
 use super::{Executor, HostPaths};
-use crate::binary::probe::Probe;
-use crate::binary::{
-    Limits, Prepared, Running, apply_before, backup_current_binary, discard, has_durable_backup,
-    is_durably_installed, prepare, prepared, require_space, require_writable, stage_binary,
-    verify_sha256,
-};
 use crate::executor::peer_fetch;
 use crate::executor::peer_fetch::FetchTarget;
-use crate::process::{ProcessManager, proc};
-use crate::storage::files;
-use crate::system::background;
-use crate::system::session::Owner;
 
 /// The number of files that one swap creates in a directory: the new file and a temporary one.
 const INODES_NEEDED: u64 = 2;

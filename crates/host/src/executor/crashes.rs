@@ -4,11 +4,10 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
+use aegis_updates_host_managers::ProcessManager;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use tokio::time::{Instant, timeout};
-
-use crate::process::ProcessManager;
-use crate::process::identity::ProcessIdentity;
-use crate::system::mutex::MutexExt as _;
 
 /// Reading the log delays a probe, so it is limited in time and in frequency.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);

@@ -4,17 +4,17 @@
 //! database is stopped, it also copies or restores the data directory, or restores one of the
 //! database's own backups.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::{
+use aegis_updates_host_os::installation::start_lock;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::spans;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_node::host_machine::{
     DataCopy, DataEffect, EffectOutput, Failure, FailureKind, LaunchConfig, Restore,
 };
 use tokio_util::sync::CancellationToken;
 
 use super::Executor;
 use super::failures::process_failure;
-use crate::installation::start_lock;
-use crate::storage::files::run_blocking;
-use crate::system::spans;
 
 impl Executor {
     /// Runs one step of the data checks. Does nothing if they are disabled.
@@ -117,7 +117,7 @@ impl Executor {
     async fn lock_start(&self) -> Result<(), Failure> {
         let install = self.paths.install.clone();
         let locked = run_blocking(move || start_lock::lock(&install)).await;
-        locked.map_err(|error| process_failure(crate::process::Error::Io(error)))
+        locked.map_err(|error| process_failure(aegis_updates_host_managers::Error::Io(error)))
     }
 
     /// Called when `good` is saved as the last good binary.

@@ -1,11 +1,12 @@
 //! Converts errors on this host into `Failure` values for the host state machine, which decides
 //! each step of the update. The failure's kind determines whether the step is retried.
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::host_machine::{Failure, FailureKind};
-
-use crate::{adapter, binary, process, trust};
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_managers as managers;
+use aegis_updates_host_release::{binary, trust};
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_node::host_machine::{Failure, FailureKind};
 
 pub(crate) fn binary_failure(error: binary::Error) -> Failure {
     let kind = match error.class() {
@@ -31,21 +32,21 @@ fn with_code(message: &str, code: &str) -> String {
     format!("{message} ({code})")
 }
 
-pub(crate) fn process_failure(error: process::Error) -> Failure {
+pub(crate) fn process_failure(error: managers::Error) -> Failure {
     let kind = match &error {
         _ if error.class() == Class::DiskFull => FailureKind::DiskFull,
-        process::Error::StillStopping { .. } => FailureKind::TimedOut,
-        process::Error::NotAllowed { .. } | process::Error::ForeignDatabase { .. } => {
+        managers::Error::StillStopping { .. } => FailureKind::TimedOut,
+        managers::Error::NotAllowed { .. } | managers::Error::ForeignDatabase { .. } => {
             FailureKind::Permanent
         }
-        process::Error::Manager { .. }
-        | process::Error::Io(_)
-        | process::Error::NoSupervisor { .. }
-        | process::Error::StartFailed { .. } => FailureKind::Transient,
+        managers::Error::Manager { .. }
+        | managers::Error::Io(_)
+        | managers::Error::NoSupervisor { .. }
+        | managers::Error::StartFailed { .. } => FailureKind::Transient,
     };
     Failure {
         // Every other error concerns the old process, the process manager or the host (R14).
-        is_own: !matches!(error, process::Error::StartFailed { .. }),
+        is_own: !matches!(error, managers::Error::StartFailed { .. }),
         ..Failure::new(kind, with_source(&error))
     }
 }
@@ -78,12 +79,12 @@ mod tests {
         let why = String::new;
         let manager = "PM2".to_owned();
         assert!(
-            process_failure(process::Error::Manager {
+            process_failure(managers::Error::Manager {
                 manager,
                 why: why()
             })
             .is_own
         );
-        assert!(!process_failure(process::Error::StartFailed { why: why() }).is_own);
+        assert!(!process_failure(managers::Error::StartFailed { why: why() }).is_own);
     }
 }

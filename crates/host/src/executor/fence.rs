@@ -1,14 +1,14 @@
 //! Orders a restart's own commands around the fence (R18). Dependent units stop before it and start
 //! after it. The commands that follow a start run beside the verification.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::host_machine::{Failure, FailureKind, Ledger};
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_host_managers::Error;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::host_machine::{Failure, FailureKind, Ledger};
 use tokio::time::timeout;
 
 use super::Executor;
-use crate::process::Error;
 use crate::protection::Protector;
 
 impl Executor {

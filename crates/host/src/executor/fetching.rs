@@ -5,22 +5,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::host_machine::Failure;
-use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_core::plans::spec::{Binary, Release};
+use aegis_updates_host_os::system::background;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_release::binary::fetch::download::Downloaded;
+use aegis_updates_host_release::binary::{Client, Limits};
+use aegis_updates_host_release::trust::SignedRelease;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::origins::Origins;
+use aegis_updates_model::plans::spec::{Binary, Release};
+use aegis_updates_node::host_machine::Failure;
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
 
 use super::failures::{binary_failure, trust_failure};
 use super::{Executor, HostPaths};
-use crate::binary::fetch::download::Downloaded;
-use crate::binary::{Client, Limits};
 use crate::cluster_link::ClusterLink;
 use crate::executor::peer_fetch::{FetchTarget, fetch};
-use crate::system::background;
-use crate::system::mutex::MutexExt as _;
-use crate::trust::SignedRelease;
 
 /// The timeout for connecting to a download server. It distinguishes an unreachable server from a
 /// slow one.

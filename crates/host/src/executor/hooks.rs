@@ -10,21 +10,21 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind, Restore};
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::process::subprocess;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind, Restore};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Executor;
-use crate::adapter;
 use crate::availability::checks::{CheckFailure, Checks};
-use crate::process::identity::ProcessIdentity;
-use crate::process::lock::ExecutorLock;
-use crate::process::subprocess;
-use crate::storage::files::run_blocking;
-use crate::system::mutex::MutexExt as _;
 
 /// The timeout for the `after_undrain` hook.
 const UNDRAIN_HOOK_TIMEOUT: Duration = Duration::from_secs(10);

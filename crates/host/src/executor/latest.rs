@@ -1,10 +1,10 @@
 //! The newest ledger and probe, for the work that the executor does between actions.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::fleet::intent::Goal;
-use aegis_updates_core::fleet::observation::IntentResult;
-use aegis_updates_core::host_machine::{HealthProbe, Ledger, Phase, Work};
-use aegis_updates_core::plans::spec::Binary;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::IntentResult;
+use aegis_updates_model::plans::spec::Binary;
+use aegis_updates_node::host_machine::{HealthProbe, Ledger, Phase, Work};
 
 /// How long the leader gets to roll a failed node back, before that node counts as left as it is.
 const ROLLBACK_WAIT_MS: u64 = 10_000;

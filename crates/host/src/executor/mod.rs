@@ -35,16 +35,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::{
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::statements::{Counters, Unread};
+use aegis_updates_node::host_machine::{
     Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
 };
-use aegis_updates_core::plans::balancer_waits::BalancerWait;
-use aegis_updates_core::statements::{Counters, Unread};
 use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep};
@@ -52,21 +52,22 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::hooks::{HookRunner, Hooks};
 pub use self::multi_file::SINGLE_BINARY_RELEASE;
-use crate::adapter::{self, Adapter};
+use aegis_updates_host_database::adapter::{self, Adapter};
+use aegis_updates_host_managers::{self as manager, ProcessManager};
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::storage::files::{self, run_blocking};
+use aegis_updates_host_os::system::background;
+use aegis_updates_host_release::binary::{FetchConfig, Prepared};
+use aegis_updates_host_release::trust::Keyring;
+
 use crate::agent::effects::HostEffects;
 use crate::agent::ledger_file::LedgerFile;
 use crate::availability::readiness::ReadinessSwitch;
-use crate::binary::{FetchConfig, Prepared};
 use crate::cluster_link::ClusterLink;
-use crate::installation::install::Install;
-use crate::process::lock::ExecutorLock;
-use crate::process::{self as manager, ProcessManager};
 use crate::protection::Protector;
-use crate::storage::digests::DigestCache;
-use crate::storage::files::{self, run_blocking};
 use crate::supervisor::{LeaderGuard, RoleRecorder};
-use crate::system::background;
-use crate::trust::Keyring;
 
 const SHARED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 

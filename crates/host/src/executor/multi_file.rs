@@ -5,17 +5,17 @@
 use std::fs;
 use std::path::PathBuf;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind};
-use aegis_updates_core::plans::origins::archive_digest;
+use aegis_updates_host_os::system::background::run_blocking;
+use aegis_updates_host_release::binary::archive::release_dirs;
+use aegis_updates_host_release::binary::verify_sha256;
+use aegis_updates_host_release::trust::SignedRelease;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::origins::archive_digest;
+use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
 use anyhow::{bail, ensure};
 
 use super::Executor;
 use super::failures::{binary_failure, process_failure};
-use crate::binary::archive::release_dirs;
-use crate::binary::verify_sha256;
-use crate::system::background::run_blocking;
-use crate::trust::SignedRelease;
 
 /// The error for a single-binary release on a host that installs release directories.
 pub const SINGLE_BINARY_RELEASE: &str = "the host sets `database.release_link`, but this release is a single binary; roll an archive of the release directory";

@@ -14,23 +14,26 @@ use std::pin::pin;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_release::binary::fetch::download::{Downloaded, download_from, find_local};
+use aegis_updates_host_release::binary::fetch::fetch_error::FetchError;
+use aegis_updates_host_release::binary::fetch::source::{
+    ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer,
+};
+use aegis_updates_host_release::binary::{Client, Error, archive};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, StreamExt as _};
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::binary::fetch::download::{Downloaded, download_from, find_local};
-use crate::binary::fetch::fetch_error::FetchError;
-use crate::binary::fetch::source::{
-    ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer,
-};
-use crate::binary::{Client, Error, archive};
 use crate::cluster_link::{ClusterLink, Piece};
-use crate::storage::files;
-use crate::storage::files::run_blocking;
-use crate::system::mutex::MutexExt as _;
+
+/// Lets a log filter for `binary` select these events, along with those of the other downloads.
+const LOG_TARGET: &str = "aegis_updates_host_release::binary::fetch::peer_fetch";
 
 /// Maximum size of one piece. Encrypting it must not delay a Raft heartbeat.
 const PIECE_MAX: usize = 256 << 10;
@@ -126,7 +129,7 @@ pub async fn fetch(
         // A member gets half of the remaining time. The origin, the last source, gets all of it.
         match download_from(&member, directory, expected, &share_of_limits(2)).await {
             Err(error) if !is_local_error(&error) => {
-                tracing::warn!(member = %name, %error, "failed to fetch the release from a member; trying another source");
+                tracing::warn!(target: LOG_TARGET, member = %name, %error, "failed to fetch the release from a member; trying another source");
                 excluded.push(name);
             }
             result => return result,
@@ -197,7 +200,7 @@ async fn fetch_from_any_member(
             Ok(downloaded) => return Ok(Some(downloaded)),
             Err(error) if is_local_error(&error) => return Err(error),
             Err(error) => {
-                tracing::warn!(member = %name, %error, "failed to fetch the binary from a member that has it")
+                tracing::warn!(target: LOG_TARGET, member = %name, %error, "failed to fetch the binary from a member that has it")
             }
         }
     }

@@ -1,24 +1,25 @@
 //! Probes the database's process, installed binary and health endpoint, and builds the health
 //! sample for the leader. The host state machine interprets the results.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::fleet::view::{Remarks, Sample};
-use aegis_updates_core::host_machine::{HealthProbe, Ledger};
+use aegis_updates_host_database::adapter::Probe;
+use aegis_updates_host_managers::{Error, INSPECTION_MAX, RunningProcess};
+use aegis_updates_host_os::installation::start_lock;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::storage::space::free_space;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::fleet::observation::Database;
+use aegis_updates_model::fleet::view::{Remarks, Sample};
+use aegis_updates_node::host_machine::{HealthProbe, Ledger};
 
 use super::process::to_process;
 use super::{Executor, HostPaths};
-use crate::adapter::Probe;
 use crate::availability::readiness::{ReadinessSwitch, State};
-use crate::installation::start_lock;
-use crate::process::identity::ProcessIdentity;
-use crate::process::{Error, INSPECTION_MAX, RunningProcess, proc};
 use crate::protection::Protector;
-use crate::storage::files::run_blocking;
-use crate::storage::space::free_space;
-use crate::system::boot_clock;
-use crate::system::shell::shell_quote;
 
 /// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";

@@ -1,19 +1,20 @@
 //! Actions that stop and start the database's process through its process manager.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::edit_phase::Moment;
-use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind, LaunchConfig, Process};
 use aegis_updates_fail_point::fail_point;
+use aegis_updates_host_managers::{Error, RunningProcess};
+use aegis_updates_host_os::installation::start_lock;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_node::edit_phase::Moment;
+use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind, LaunchConfig, Process};
 use tokio::time::{Instant, timeout};
 
 use super::Executor;
 use super::failures::{process_failure, timed_out};
-use crate::installation::start_lock;
-use crate::process::identity::ProcessIdentity;
-use crate::process::{Error, RunningProcess, proc};
-use crate::storage::files::run_blocking;
 
 const HEALTH_TIMEOUT: Millis = Millis::seconds(2);
 

@@ -5,17 +5,17 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::Ledger;
-use aegis_updates_core::plans::origins::archive_digest;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_release::binary::archive::release_dirs;
+use aegis_updates_host_release::binary::prune::prune;
+use aegis_updates_host_release::binary::{Error, discard, find_any_prepared};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::origins::archive_digest;
+use aegis_updates_node::host_machine::Ledger;
 use tokio::time::Instant;
 
 use super::Executor;
-use crate::binary::archive::release_dirs;
-use crate::binary::prune::prune;
-use crate::binary::{Error, discard, find_any_prepared};
-use crate::storage::files;
-use crate::system::mutex::MutexExt as _;
 
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// How many unreferenced downloads to keep. Enough for the binary that a pending plan has staged,

@@ -1,8 +1,9 @@
 //! Applies the restart guard to the starts that the daemon requests from an external process
 //! manager. The built-in supervisor applies it itself.
 
+use aegis_updates_host_database::adapter::Adapter;
+
 use super::Executor;
-use crate::adapter::Adapter;
 
 impl Executor {
     pub(super) fn has_restart_guard(&self) -> bool {

@@ -5,17 +5,17 @@
 //! They are made before the drain permit is requested, while the node still serves. The later
 //! actions repeat what is missing, because a `pm2 save` or a reboot in between can undo them.
 
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::host_machine::{Failure, FailureKind};
+use aegis_updates_host_managers::service::relocation::Relocation;
+use aegis_updates_host_managers::{ServiceChange, ServiceNeeds};
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::host_machine::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
 
 use super::Executor;
 use super::failures::process_failure;
 use super::shared_binary::Follower;
 use crate::helper::Job;
-use crate::process::relocation::Relocation;
-use crate::process::{ServiceChange, ServiceNeeds};
-use crate::storage::files::run_blocking;
 
 impl Executor {
     /// Fails if `prepare_service` would.

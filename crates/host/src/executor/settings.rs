@@ -1,9 +1,9 @@
 //! Connects the executor's restarts and probes to `protection::settings`.
 
-use aegis_updates_core::edit_phase::Moment;
-use aegis_updates_core::fleet::observation::IntentResult;
-use aegis_updates_core::host_machine::{Failure, HealthProbe, ManagerStatus, Phase, Work};
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::fleet::observation::IntentResult;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::edit_phase::Moment;
+use aegis_updates_node::host_machine::{Failure, HealthProbe, ManagerStatus, Phase, Work};
 
 use super::Executor;
 use super::failures::process_failure;

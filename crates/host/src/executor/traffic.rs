@@ -6,19 +6,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind};
+use aegis_updates_host_database::adapter::{self, RejoinEvidence};
+use aegis_updates_host_managers::active_clients;
+use aegis_updates_host_os::process::idle::{idle_clients, recent_senders, running_requests};
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
 use super::{Executor, handover};
-use crate::adapter::{self, RejoinEvidence};
-use crate::process::{active_clients, idle_clients, recent_senders, running_requests};
 use crate::protection::sources::is_local;
-use crate::storage::files::run_blocking;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);

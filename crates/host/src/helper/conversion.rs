@@ -5,16 +5,16 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use aegis_updates_core::data::reading::Reading;
-use aegis_updates_core::data::trial::Conversion;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::copies::room::{check_room, reserve_scratch};
+use aegis_updates_host_database::copies::{DataDir, EXPORT, Store};
+use aegis_updates_host_os::storage::copy::copy_contents;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_model::data::reading::Reading;
+use aegis_updates_model::data::trial::Conversion;
+use aegis_updates_model::data::unknown::Unknown;
 
 use super::file_jobs::Location;
-use crate::adapter::Adapter;
-use crate::copies::room::{check_room, reserve_scratch};
-use crate::copies::{DataDir, EXPORT, Store};
-use crate::storage::copy::copy_contents;
-use crate::storage::files::io_context;
 
 /// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.
 pub async fn run(

@@ -23,23 +23,23 @@ use std::fs::File;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::copy::{CopyId, CopyKind};
-use aegis_updates_core::data::other_files::{OtherFiles, PATH_PREFIX, entry_of};
-use aegis_updates_core::data::trial::Files;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::copies::room::wait_for_room;
+use aegis_updates_host_database::copies::{Change, DataDir, OwnFiles, Store, is_missing};
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::session::Owner;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::OTHER_FILES;
+use aegis_updates_model::data::copy::{CopyId, CopyKind};
+use aegis_updates_model::data::other_files::{OtherFiles, PATH_PREFIX, entry_of};
+use aegis_updates_model::data::trial::Files;
+use aegis_updates_model::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::other_files::Scope;
-use crate::adapter::Adapter;
-use crate::copies::room::wait_for_room;
-use crate::copies::{Change, DataDir, OwnFiles, Store, is_missing};
-use crate::process::command_line::CommandLine;
-use crate::process::launch::Launch;
-use crate::storage::files;
-use crate::system::session::Owner;
 
 /// In the helper's directory, the paths that restores have removed and no plan has reported yet.
 pub(crate) const REMOVED_FILE: &str = "removed";
@@ -295,9 +295,10 @@ pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path:
 mod tests {
     use std::os::unix::fs::DirBuilderExt;
 
+    use aegis_updates_host_database::adapter::RejoinEvidence;
+    use aegis_updates_host_database::adapter::aegis::{Aegis, Settings};
+
     use super::*;
-    use crate::adapter::RejoinEvidence;
-    use crate::adapter::aegis::{Aegis, Settings};
 
     #[tokio::test]
     async fn restore_selects_paths_by_model_or_by_entry() {

@@ -37,25 +37,26 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::data::trial::Conversion;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_model::data::trial::Conversion;
+use aegis_updates_model::data::unknown::Unknown;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::file_jobs::{FileJob, Location};
 pub use self::sandbox::probe as probe_sandbox;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_managers::service::pm2::{App, ecosystem};
+use aegis_updates_host_managers::{ServiceChange, Systemd};
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::storage::job_file::{JobDocument, write};
+use aegis_updates_host_os::storage::{files, json_file};
+
 use self::trial::TrialJob;
-use crate::adapter::Adapter;
-use crate::installation::install::Install;
-use crate::process::identity::ProcessIdentity;
-use crate::process::launch::Launch;
-use crate::process::pm2::{App, ecosystem};
-use crate::process::{ServiceChange, Systemd};
 use crate::shared_binary::replace::{Part, Replacement};
-use crate::storage::files::io_context;
-use crate::storage::job_file::{JobDocument, write};
-use crate::storage::{files, json_file};
 
 /// The work of one helper process.
 ///
@@ -167,12 +168,18 @@ pub async fn execute(
         }
         Job::ReadUnit(unit, running) => encode_status(
             Systemd::new(&unit)
-                .next_start(install, &running, crate::process::systemd::Sight::Full)
+                .next_start(
+                    install,
+                    &running,
+                    aegis_updates_host_managers::service::systemd::Sight::Full,
+                )
                 .await
                 .map(|it| it.launch.ok()),
         ),
         Job::InspectNewDirectory(location) => encode(Ok(new_directory::inspect(&location))),
-        Job::ResetSockets(inodes) => encode_status(crate::process::tcp::reset_all(&inodes)),
+        Job::ResetSockets(inodes) => {
+            encode_status(aegis_updates_host_os::process::tcp::reset_all(&inodes))
+        }
         Job::ProbeSandbox => encode(sandbox::probe().await),
         Job::ProbeListener => encode(listener::probe().await),
         Job::Trial(trial) => {
@@ -185,7 +192,7 @@ pub async fn execute(
             is_background,
         } => {
             if is_background {
-                crate::system::background::lower_priority();
+                aegis_updates_host_os::system::background::lower_priority();
             }
             let _lock = lock_copies(directory)?;
             encode(conversion::run(&location, &job, adapter, still_wanted).await)

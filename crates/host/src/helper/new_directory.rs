@@ -2,12 +2,12 @@
 
 use std::fs;
 
+use aegis_updates_host_database::copies::check_access;
+use aegis_updates_host_os::system::session::as_user;
 use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
 
 use super::file_jobs::Location;
-use crate::copies::check_access;
-use crate::system::session::as_user;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NewDirectory {

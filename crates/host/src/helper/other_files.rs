@@ -9,13 +9,12 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use aegis_updates_core::data::other_files::{Content, OtherFile, OtherFiles};
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::copies::{DataDir, check_depth, data_entries};
+use aegis_updates_host_os::storage::files::{Error, io_context};
+use aegis_updates_model::data::other_files::{Content, OtherFile, OtherFiles};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
-
-use crate::adapter::Adapter;
-use crate::copies::{DataDir, check_depth, data_entries};
-use crate::storage::files::{Error, io_context};
 
 /// These hold no records, apart from the vault, whose secrets are counted and carried.
 const IGNORED_ENTRIES: [&str; 4] = ["vault", "audit_logs", "staging", "tmp"];

@@ -9,18 +9,17 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::copies::{SCRATCH, Store};
+use aegis_updates_host_managers::launch_inputs::read_start;
+use aegis_updates_host_managers::service::systemd::credentials;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::system::session::{Owner, as_user};
+use aegis_updates_host_os::system::tools::{run_ip, run_tool, tool_command};
+use aegis_updates_model::data::unknown::Unknown;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
-
-use crate::copies::{SCRATCH, Store};
-use crate::process::launch_inputs::read_start;
-use crate::process::proc;
-use crate::process::systemd::credentials;
-use crate::storage::files::{self, io_context};
-use crate::system::session::{Owner, as_user};
-use crate::system::tools::{run_ip, run_tool, tool_command};
 
 /// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
 /// daemon could mistake it for the live database.

@@ -6,13 +6,12 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_core::data::timing::extrapolate_writes;
+use aegis_updates_host_database::adapter::aegis::Aegis;
+use aegis_updates_host_os::storage::copy::ThrottledWriter;
+use aegis_updates_model::data::timing::extrapolate_writes;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
-
-use crate::adapter::aegis::Aegis;
-use crate::storage::copy::ThrottledWriter;
 
 const COPY_SAMPLE_BYTES: u64 = 32 << 20;
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);

@@ -11,13 +11,24 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::fence::CLIENT_WAIT;
-use aegis_updates_core::data::reading::{Reading, TrialRun};
-use aegis_updates_core::data::timing::RestartTimes;
-use aegis_updates_core::data::trial::{Conversion, Files, TrialOutcome};
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
+use aegis_updates_host_database::adapter::aegis::survey::Survey;
+use aegis_updates_host_database::copies::room::reserve_scratch;
+use aegis_updates_host_database::copies::{DataDir, open_nonblocking};
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_os::system::session::{self, Owner};
+use aegis_updates_host_os::system::tools::{describe_failure, run_tool, tool_command};
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::data::OTHER_FILES;
+use aegis_updates_model::data::fence::CLIENT_WAIT;
+use aegis_updates_model::data::reading::{Reading, TrialRun};
+use aegis_updates_model::data::timing::RestartTimes;
+use aegis_updates_model::data::trial::{Conversion, Files, TrialOutcome};
+use aegis_updates_model::data::unknown::Unknown;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process};
@@ -30,18 +41,7 @@ use super::file_jobs::{Location, model_of};
 use super::other_files::{Scope, Watch, list_after_stop};
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
 use super::timing::{Timing, time_copy, time_secrets};
-use crate::adapter::Adapter;
-use crate::adapter::aegis::count::{Context, KnownItems, Server};
-use crate::adapter::aegis::survey::Survey;
-use crate::copies::room::reserve_scratch;
-use crate::copies::{DataDir, open_nonblocking};
-use crate::installation::install::Install;
-use crate::process::launch::Launch;
-use crate::storage::guarded;
 use crate::supervisor::log;
-use crate::system::session::{self, Owner};
-use crate::system::tools::{describe_failure, run_tool, tool_command};
-use crate::system::wall_clock::unix_ms;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 7;
@@ -107,7 +107,7 @@ pub async fn run(
     is_wanted: impl Fn() -> bool,
 ) -> Result<TrialOutcome, Unknown> {
     if trial.is_background {
-        crate::system::background::lower_priority();
+        aegis_updates_host_os::system::background::lower_priority();
     }
     if trial.location.path == Path::new(sandbox::EMPTY_DATA_DIR) {
         return enter_namespaces().await;
@@ -456,7 +456,7 @@ async fn stop(child: &mut Child, limit: Millis) -> anyhow::Result<()> {
 /// Appends the last lines of the log at `path` to an error message.
 fn append_log_tail(why: &anyhow::Error, path: &Path) -> String {
     let lines = log::tail(path, LOG_LINES).unwrap_or_default();
-    match aegis_updates_core::base::text::quote_log(&lines) {
+    match aegis_updates_model::base::text::quote_log(&lines) {
         Some(log) => format!("{why:#}; {log}"),
         None => format!("{why:#}"),
     }

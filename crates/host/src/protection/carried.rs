@@ -4,18 +4,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::data::carry::{Carry, Export, ExportMode, Exported};
-use aegis_updates_core::data::reading::{Amount, Loss};
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::aegis::Aegis;
+use aegis_updates_host_database::adapter::aegis::shield::Shield;
+use aegis_updates_host_database::adapter::aegis::vault::{Secrets, TRANSIT_KEYS, VAULT_MODEL};
+use aegis_updates_host_os::storage::files::{self, run_blocking};
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_model::data::carry::{Carry, Export, ExportMode, Exported};
+use aegis_updates_model::data::reading::{Amount, Loss};
+use aegis_updates_model::data::unknown::Unknown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::launcher::Helper;
-use crate::adapter::aegis::Aegis;
-use crate::adapter::aegis::shield::Shield;
-use crate::adapter::aegis::vault::{Secrets, TRANSIT_KEYS, VAULT_MODEL};
-use crate::storage::files::{self, run_blocking};
-use crate::storage::json_file;
 
 const FILE: &str = "carried.json";
 const REPLACED_FILE: &str = "replaced-secrets.json";

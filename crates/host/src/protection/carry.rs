@@ -4,25 +4,25 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::carry::{
+use aegis_updates_host_database::adapter::aegis::vault;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::carry::{
     AWAITS_UNSEALING, Carry, Export, ExportMode, Exported, MemoryState, Run,
 };
-use aegis_updates_core::data::host::DataHost as _;
-use aegis_updates_core::data::procedure;
-use aegis_updates_core::data::status::LostData;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::host::DataHost as _;
+use aegis_updates_node::data::procedure;
 
 use super::carried::{Carried, keep_replaced, paths, probe, read_vault, replaced_problem};
 use super::launcher::Helper;
 use super::session::Session;
 use super::state::State;
 use super::{Protector, stop_export};
-use crate::adapter::aegis::vault;
-use crate::process::identity::ProcessIdentity;
-use crate::process::proc;
-use crate::system::boot_clock;
-use crate::system::wall_clock::unix_ms;
 
 /// Describes an export whose import is overdue, for `doctor`. Any other export is a normal part of a
 /// plan or a drain, and the daemon deletes it afterwards.

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::data::unknown::Unknown;
 
 use super::launcher::Helper;
 use super::state::State;
-use crate::adapter::Adapter;
 use crate::helper::Job;
 use crate::helper::file_jobs::{FileJob, Location};
 

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::procedure::whole_copy_of;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::copies::{Store, StoreNote};
+use aegis_updates_host_os::storage::files::{self, run_blocking};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::procedure::whole_copy_of;
 
 use super::session::Session;
-use crate::copies::{Store, StoreNote};
 use crate::helper::file_jobs::{FileJob, REMOVED_FILE};
-use crate::storage::files::{self, run_blocking};
 
 /// The cluster state truncates a longer note.
 const NAMES_BYTES_MAX: usize = 280;

@@ -3,21 +3,23 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::data::host::Sampling;
-use aegis_updates_core::data::reading::{Count, Items, Reading};
-use aegis_updates_core::data::reasons::Finding;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::aegis::count::models::{GRAPH, USERS};
+use aegis_updates_host_database::adapter::aegis::count::{
+    Context, KnownItems, OLD_SECRETS, Server,
+};
+use aegis_updates_host_database::adapter::aegis::survey::Survey;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::system::spans;
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::reading::{Count, Items, Reading};
+use aegis_updates_model::data::reasons::Finding;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::host::Sampling;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::session::Session;
-use crate::adapter::aegis::count::models::{GRAPH, USERS};
-use crate::adapter::aegis::count::{Context, KnownItems, OLD_SECRETS, Server};
-use crate::adapter::aegis::survey::Survey;
 use crate::helper::file_jobs::FileJob;
-use crate::process::identity::ProcessIdentity;
-use crate::process::launch::Launch;
-use crate::system::spans;
-use crate::system::wall_clock::unix_ms;
 
 /// The time between the two counts of a database that clients can reach.
 const SAMPLING_INTERVAL: Duration = Duration::from_secs(1);

@@ -3,11 +3,16 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::fence::{Cause, Review, Terms, review};
-use aegis_updates_core::data::replication::Note;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::host_machine::HealthProbe;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::process::tcp::{self, StateFlags};
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::shut_out::FenceCause;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::fence::{Review, Terms, review};
+use aegis_updates_node::data::replication::Note;
+use aegis_updates_node::host_machine::HealthProbe;
 use tokio::time::{sleep, timeout};
 
 use super::Protector;
@@ -17,10 +22,6 @@ use super::session::Session;
 use super::state::State;
 use crate::helper::Job;
 use crate::helper::listener::{Obstacle, try_source};
-use crate::process::proc;
-use crate::process::tcp::{self, StateFlags};
-use crate::storage::files::run_blocking;
-use crate::system::boot_clock;
 
 /// A listener of version 0.4.0 never confirms new terms.
 const TERMS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,7 +75,7 @@ impl Protector {
     }
 
     /// Returns why clients are still shut out, although the host has given up.
-    pub fn fence_cause(&self) -> Option<Cause> {
+    pub fn fence_cause(&self) -> Option<FenceCause> {
         let cause = self.memory.fence_cause.borrow().map(|(cause, _)| cause);
         cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
     }

@@ -10,18 +10,18 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aegis_updates_core::data::copy::CopyInfo;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::copies::Store;
+use aegis_updates_host_os::storage::files::{io_context, run_blocking};
+use aegis_updates_host_os::storage::job_file::{JobDocument, write};
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::system::tools::describe_failure;
+use aegis_updates_model::data::copy::CopyInfo;
+use aegis_updates_model::data::unknown::Unknown;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 
-use crate::copies::Store;
 use crate::helper::file_jobs::{FileJob, Location};
 use crate::helper::{Job, owner_prefix, read};
-use crate::storage::files::{io_context, run_blocking};
-use crate::storage::job_file::{JobDocument, write};
-use crate::storage::{files, json_file};
-use crate::system::tools::describe_failure;
 
 /// How often a job on files is run if its process dies. Each is safe to repeat.
 const FILE_JOB_ATTEMPTS: usize = 3;

@@ -38,42 +38,44 @@ pub(crate) mod volatile;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::carry::Carry;
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::data::fence::Cause;
-use aegis_updates_core::data::host::DataHost;
-use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
-use aegis_updates_core::data::reasons::{Finding, Objection};
-use aegis_updates_core::data::routine::CHECKED;
-use aegis_updates_core::data::status::{DataStatus, LostData};
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::fleet::observation::{Notice, Report};
-use aegis_updates_core::forecast::STRANDED_WRITES;
-use aegis_updates_core::host_machine::{
-    DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Ledger, Protection, Work,
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::carry::Carry;
+use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::data::reasons::{Finding, Objection};
+use aegis_updates_model::data::routine::CHECKED;
+use aegis_updates_model::data::shut_out::FenceCause;
+use aegis_updates_model::data::status::{DataStatus, LostData};
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::forecast::STRANDED_WRITES;
+use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_model::plans::version::is_below;
+use aegis_updates_node::data::host::DataHost;
+use aegis_updates_node::data::procedure::{self, Prepared, Purpose};
+use aegis_updates_node::host_machine::{
+    DataCopy, DataEffect, DataOutcome, Failure, FailureKind, Ledger, Protection, Work,
 };
-use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
-use aegis_updates_core::plans::version::is_below;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 pub use self::carry::{remaining_export, unimported_export};
 pub use self::fence::find_obstacle;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
+
 use self::launcher::Helper;
 use self::session::Session;
-use crate::adapter::Adapter;
-use crate::adapter::aegis::vault::VAULT_MODEL;
 use crate::availability::moved_clients::strands_writes;
 use crate::availability::readiness::ReadinessSwitch;
 use crate::cluster_link::ClusterLink;
 pub use crate::helper::listener::fence_marker;
-use crate::installation::install::Install;
-use crate::process::ProcessManager;
-use crate::process::launch::Launch;
-use crate::storage::digests::DigestCache;
-use crate::system::wall_clock::unix_ms;
+use aegis_updates_host_managers::ProcessManager;
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::system::wall_clock::unix_ms;
 
 /// Reads how the built-in supervisor would start the database now. Returns `None` under any other
 /// process manager. Blocking.
@@ -138,7 +140,7 @@ pub struct Memory {
     /// `None` until the driver has run.
     is_progressing: watch::Sender<Option<bool>>,
     /// The result of the last review, and since when it applies.
-    fence_cause: watch::Sender<Option<(Cause, u64)>>,
+    fence_cause: watch::Sender<Option<(FenceCause, u64)>>,
 }
 
 impl Protector {

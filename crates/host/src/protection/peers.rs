@@ -5,9 +5,15 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_core::data::reading::Items;
-use aegis_updates_core::data::replication::RowGaps;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::process::idle::is_computing;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::process::tcp::{self, StateFlags};
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::data::reading::Items;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::replication::RowGaps;
 use futures_util::future::{join_all, try_join_all};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -17,11 +23,6 @@ use super::replay::POLL_INTERVAL;
 use super::session::Session;
 use super::sources::{is_local, resolve};
 use crate::helper::listener::Settings;
-use crate::process::command_line::CommandLine;
-use crate::process::launch::Launch;
-use crate::process::tcp::{self, StateFlags};
-use crate::process::{is_computing, proc};
-use crate::storage::files::run_blocking;
 
 /// How long Aegis pauses in total between its attempts to reach one peer, and a margin for the next.
 const RETRY_PAUSES: Duration = Duration::from_millis(700);

@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::launcher::Helper;
-use crate::adapter::Adapter;
 use crate::helper::Job;
 
 /// How long the warnings are cached. Even a read-only user can request a preview, so the work that

@@ -4,13 +4,13 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::data::carry::Carry;
-use aegis_updates_core::data::procedure::{self, RebootNote};
-use aegis_updates_core::data::reasons::Finding;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::fleet::intent::Goal;
-use aegis_updates_core::host_machine::{DataOutcome, EffectOutput, Failure, FailureKind};
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::data::carry::Carry;
+use aegis_updates_model::data::reasons::Finding;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_node::data::procedure::{self, RebootNote};
+use aegis_updates_node::host_machine::{DataOutcome, EffectOutput, Failure, FailureKind};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 

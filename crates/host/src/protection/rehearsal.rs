@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::data::reading::Reading;
-use aegis_updates_core::data::reasons::{Finding, Objection};
-use aegis_updates_core::data::timing::RestartTimes;
-use aegis_updates_core::data::trial::{Files, Trial, TrialOutcome};
-use aegis_updates_core::host_machine::DataTask;
-use aegis_updates_core::plans::deadlines::Deadlines;
+use aegis_updates_host_database::adapter::aegis::count::models::USERS;
+use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
+use aegis_updates_model::data::reading::Reading;
+use aegis_updates_model::data::reasons::{Finding, Objection};
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::data::timing::RestartTimes;
+use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
+use aegis_updates_model::plans::deadlines::Deadlines;
 
 use super::Protector;
 use super::session::Session;
-use crate::adapter::aegis::count::models::USERS;
-use crate::adapter::aegis::vault::VAULT_MODEL;
 use crate::helper::timing::{Timing, VaultSize};
 
 /// This many secrets are read to find their mean size. Reading all would flood the vault's audit log.

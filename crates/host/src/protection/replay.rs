@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::data::host::DataHost;
-use aegis_updates_core::data::procedure;
-use aegis_updates_core::data::replication::{Note, pauses_plan};
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::host_machine::DataOutcome;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::host::DataHost;
+use aegis_updates_node::data::procedure;
+use aegis_updates_node::data::replication::{Note, pauses_plan};
+use aegis_updates_node::host_machine::DataOutcome;
 use tokio::time::{Instant, sleep};
 
 use super::Protector;

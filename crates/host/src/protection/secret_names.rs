@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_model::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 
 use super::launcher::Helper;
 use super::{Protector, carried};
-use crate::storage::files::run_blocking;
-use crate::storage::json_file;
 
 const FILE: &str = "secret-names.json";
 

@@ -9,7 +9,10 @@ use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::tcp::{self, StateFlags};
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::base::ids::PlanId;
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
@@ -19,9 +22,6 @@ use super::Protector;
 use super::peers::peer_arguments;
 use super::state::State;
 use crate::helper::listener::Settings;
-use crate::process::launch::Launch;
-use crate::process::tcp::{self, StateFlags};
-use crate::storage::files::run_blocking;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 const RESPONSE_MAX: u64 = 4096;

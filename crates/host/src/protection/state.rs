@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::data::reading::{Count, Reading};
-use aegis_updates_core::data::records::{Origin, Records};
-use aegis_updates_core::data::replication::RowGaps;
-use aegis_updates_core::data::unknown::{Unknown, WrongState};
-use aegis_updates_core::host_machine::DataTask;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::data::reading::{Count, Reading};
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::data::unknown::{Unknown, WrongState};
+use aegis_updates_node::data::records::{Origin, Records};
+use aegis_updates_node::data::replication::RowGaps;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::launcher::Helper;
 use super::settings::Staged;
 use crate::helper::sandbox::Confinement;
-use crate::process::launch::Launch;
-use crate::storage::files::run_blocking;
-use crate::storage::json_file;
 
 const FILE: &str = "state.json";
 /// Covers the running binary and those that a rollback can reach.

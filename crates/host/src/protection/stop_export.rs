@@ -8,8 +8,16 @@ use std::fs::File;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::data::carry::{Activity, Carry, ExportMode, MemoryState};
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::aegis::Aegis;
+use aegis_updates_host_database::adapter::aegis::vault::Secrets;
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::{io_context, run_blocking};
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_model::data::carry::{Activity, Carry, ExportMode, MemoryState};
+use aegis_updates_model::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -21,15 +29,7 @@ use super::session::Session;
 use super::state::State;
 use super::stop_unit::Owners;
 use super::volatile;
-use crate::adapter::aegis::Aegis;
-use crate::adapter::aegis::vault::Secrets;
 use crate::helper::file_jobs::Location;
-use crate::installation::install::Install;
-use crate::process::identity::ProcessIdentity;
-use crate::process::launch::Launch;
-use crate::process::proc;
-use crate::storage::files::{io_context, run_blocking};
-use crate::storage::json_file;
 
 const FILE: &str = "stopped.json";
 const LOCK_FILE: &str = "stopped.lock";

@@ -8,15 +8,16 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host_managers::service::systemd::{SECRETS_UNIT_PREFIX, systemctl};
+use aegis_updates_host_managers::{Error, run_manager};
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_model::base::digest::Digest;
 use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::Protector;
-use crate::process::identity::ProcessIdentity;
-use crate::process::systemd::{SECRETS_UNIT_PREFIX, systemctl};
-use crate::process::{Error, proc, run_manager};
 
 /// How long the export may take. systemd kills it a little later.
 pub const TIME_LIMIT: Duration = Duration::from_secs(20);

@@ -2,16 +2,16 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::trial::{Conversion, Trial, TrialOutcome};
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::host_machine::DataTask;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::data::trial::{Conversion, Trial, TrialOutcome};
+use aegis_updates_model::data::unknown::Unknown;
 
 use super::session::Session;
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::trial::{self, Step, TrialJob};
-use crate::storage::files::run_blocking;
 
 impl Session<'_> {
     /// Runs the trial's binaries up to the first that this host lacks. That one counts as a failed

@@ -4,21 +4,21 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aegis_updates_core::data::carry::Carry;
-use aegis_updates_core::data::host::DataHost as _;
-use aegis_updates_core::data::layout::Storage;
-use aegis_updates_core::data::reading::Reading;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::carry::Carry;
+use aegis_updates_model::data::layout::Storage;
+use aegis_updates_model::data::reading::Reading;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::host::DataHost as _;
 use tokio::time::Instant;
 
 use super::Protector;
 use super::carry::{running_holder, vault_written_in};
 use super::session::Session;
-use crate::adapter::Adapter;
-use crate::adapter::aegis::count::{Context, KnownItems, Server};
-use crate::process::identity::ProcessIdentity;
-use crate::process::launch::Launch;
-use crate::system::wall_clock::unix_ms;
 
 /// An Aegis without users logs a warning for each request, so these cannot be much shorter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,17 +10,16 @@ pub(crate) mod replace;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::shared_binary::Sharer;
+use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
+use aegis_updates_host_os::installation::install::resolve;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::job_file::{self, JobDocument};
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_node::shared_binary::Sharer;
 use serde::{Deserialize, Serialize};
-
-use crate::installation::install::resolve;
-use crate::process::detect::{DetectedManager, detect_manager};
-use crate::process::identity::ProcessIdentity;
-use crate::process::proc;
-use crate::storage::job_file::{self, JobDocument};
-use crate::storage::{files, json_file};
-use crate::system::boot_clock;
 
 /// Identifies `preview_warning`, which concerns only updates.
 pub const WARNING_START: &str = "an upgrade also replaces";

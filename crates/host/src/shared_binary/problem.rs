@@ -3,12 +3,11 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::shared_binary::Obstacle;
-
-use crate::system::shell::shell_quote;
+use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::shared_binary::Obstacle;
 
 #[derive(Debug, Clone)]
 pub(crate) enum Problem {

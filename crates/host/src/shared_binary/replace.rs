@@ -7,17 +7,16 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
+use aegis_updates_host_os::storage::copy::copy_contents;
+use aegis_updates_host_os::storage::digests::{FileIdentity, digest_with_identity};
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::session::{Owner, as_user};
+use aegis_updates_host_os::system::tools::describe_failure;
+use aegis_updates_host_release::binary::install::attributes;
+use aegis_updates_model::base::digest::Digest;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
-
-use crate::binary::install::attributes;
-use crate::storage::copy::copy_contents;
-use crate::storage::digests::{FileIdentity, digest_with_identity};
-use crate::storage::files;
-use crate::system::session::{Owner, as_user};
-use crate::system::tools::describe_failure;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]

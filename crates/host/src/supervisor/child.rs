@@ -8,6 +8,13 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
+use aegis_updates_host_managers::StopSignal;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::{Error, io_context};
+use aegis_updates_host_os::storage::{files, guarded};
+use aegis_updates_host_os::system::session;
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, WaitOptions, pidfd_send_signal, waitpid};
 use tokio::process::{Child, Command};
@@ -15,12 +22,6 @@ use tokio::time::Instant;
 
 use super::log;
 use super::protocol::ProcessExit;
-use crate::process::identity::ProcessIdentity;
-use crate::process::launch::Launch;
-use crate::process::{StopSignal, proc};
-use crate::storage::files::{Error, io_context};
-use crate::storage::{files, guarded};
-use crate::system::session;
 
 /// How often to check whether an adopted process has exited. A restart after a crash is delayed by
 /// half a second anyway.

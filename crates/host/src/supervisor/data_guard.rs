@@ -6,10 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
+use aegis_updates_host_os::storage::json_file;
 use serde::{Deserialize, Serialize};
 
 use super::Settings;
-use crate::storage::json_file;
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct DataLocation {

@@ -9,8 +9,15 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::LaunchConfig;
+use aegis_updates_host_os::installation::start_lock;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::Error;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_node::host_machine::LaunchConfig;
 use anyhow::bail;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, MissedTickBehavior};
@@ -27,13 +34,6 @@ use super::socket::Command;
 use super::state::SupervisorState;
 use super::state_file::StateFile;
 use super::{data_guard, log, reexec};
-use crate::installation::start_lock;
-use crate::process::identity::ProcessIdentity;
-use crate::process::launch::Launch;
-use crate::process::proc;
-use crate::storage::digests::DigestCache;
-use crate::storage::files;
-use crate::storage::files::Error;
 
 /// The log can exceed its size limit by whatever the database writes in this interval.
 const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(5);

@@ -7,17 +7,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aegis_updates_core::host_machine::{HealthProbe, Process};
-use aegis_updates_core::restart_guard::{must_hold, successor};
+use aegis_updates_host_database::adapter::{Adapter, Peer};
+use aegis_updates_host_os::storage::files::{self, run_blocking};
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_node::host_machine::{HealthProbe, Process};
+use aegis_updates_node::restart_guard::{must_hold, successor};
 use anyhow::Context as _;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
-
-use crate::adapter::{Adapter, Peer};
-use crate::storage::files::{self, run_blocking};
-use crate::storage::json_file;
-use crate::system::shell::shell_quote;
 
 const FILE_NAME: &str = "leader.json";
 

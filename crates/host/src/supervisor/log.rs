@@ -6,10 +6,9 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_host_os::storage::files::{self, Error, io_context};
+use aegis_updates_host_os::storage::guarded;
 use rustix::fs::OFlags;
-
-use crate::storage::files::{self, Error, io_context};
-use crate::storage::guarded;
 
 const DEV_NULL: &str = "/dev/null";
 /// The most that `tail` reads. It holds about a thousand typical lines and fits in one message

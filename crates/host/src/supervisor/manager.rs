@@ -11,8 +11,16 @@ use std::sync::Mutex as Memory;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
+use aegis_updates_host_managers::failure::{FAILURE_LOG_LINES, format_failure};
+use aegis_updates_host_managers::{Error, ProcessManager};
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::digests::KnownDigest;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_node::host_machine::{LaunchConfig, ManagerStatus};
 use futures_util::future::BoxFuture;
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -20,12 +28,6 @@ use tokio::time::{Instant, sleep};
 
 use super::state::SupervisorState;
 use super::{ConfigComparison, Outcome, Reply, Request, Settings, Status, log, socket};
-use crate::process::identity::ProcessIdentity;
-use crate::process::{Error, FAILURE_LOG_LINES, ProcessManager, format_failure, proc};
-use crate::storage::digests::KnownDigest;
-use crate::storage::files;
-use crate::storage::files::io_context;
-use crate::system::mutex::MutexExt as _;
 
 /// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
 /// that is fit for a database.

@@ -42,7 +42,7 @@ pub use self::manager::BuiltinManager;
 pub use self::protocol::DesiredState;
 pub use self::protocol::{ConfigComparison, Outcome, Reply, Request, Status};
 pub use self::state::write_allowlist;
-use crate::storage::files::{self, io_context};
+use aegis_updates_host_os::storage::files::{self, io_context};
 
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,12 +6,11 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::host_machine::LaunchConfig;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::storage::digests::KnownDigest;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_node::host_machine::LaunchConfig;
 use serde::{Deserialize, Serialize};
-
-use crate::process::identity::ProcessIdentity;
-use crate::storage::digests::KnownDigest;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "snake_case")]

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_core::automatic_start::{Choice, choose};
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host_os::installation::start_lock;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_node::automatic_start::{Choice, choose};
 use anyhow::{anyhow, bail};
 
 use super::settings::Settings;
 use super::{data_guard, state};
-use crate::installation::start_lock;
-use crate::storage::digests::DigestCache;
-use crate::storage::files;
 
 const ACCEPT_ADVICE: &str =
     "If the installed binary is not older, accept it with `aegis-updates node accept NODE`";

@@ -6,13 +6,12 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_host_managers::StopSignal;
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::system::session::{Owner, ResourceLimits};
+use aegis_updates_model::base::digest::Digest;
 use serde::{Deserialize, Serialize};
-
-use crate::installation::install::Install;
-use crate::process::StopSignal;
-use crate::process::launch::Launch;
-use crate::system::session::{Owner, ResourceLimits};
 
 /// What the supervisor runs, and how. `Debug` omits most fields, because the environment can hold
 /// secrets.

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
+use aegis_updates_host_os::storage::files;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::protocol::{Reply, Request};
-use crate::storage::files;
 
 /// The size limit of a message, far above any real request or reply.
 const LINE_MAX: u64 = 64 * 1024;

@@ -10,19 +10,19 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::digests::KnownDigest;
+use aegis_updates_host_os::storage::files::{Error, io_context};
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::storage::json_file::{read, write};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::PlanId;
 use serde::{Deserialize, Serialize};
 
 use super::protocol::DesiredState;
 use super::settings::Settings;
-use crate::process::identity::ProcessIdentity;
-use crate::process::launch::Launch;
-use crate::process::proc;
-use crate::storage::digests::KnownDigest;
-use crate::storage::files::{Error, io_context};
-use crate::storage::json_file;
-use crate::storage::json_file::{read, write};
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Enough to recognize processes that the last few databases left running.
@@ -242,8 +242,9 @@ fn boot_id() -> Result<String, Error> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use aegis_updates_host_os::system::session::ResourceLimits;
+
     use super::*;
-    use crate::system::session::ResourceLimits;
 
     fn settings(directory: &Path) -> Settings {
         Settings::new(directory.to_owned(), directory.join("database"), Vec::new())

@@ -6,11 +6,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_host_os::storage::files;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::state::SupervisorState;
-use crate::storage::files;
 
 /// How long a caller waits for a write. This covers a sync on a busy disk, but keeps a hung disk
 /// from blocking a stop or a start.

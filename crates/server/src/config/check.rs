@@ -3,9 +3,9 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_host::adapter::Aegis;
+use aegis_updates_host_database::adapter::Aegis;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::origins::Origins;
 
 use super::Config;
 use super::database::{Adapter, Database, Manager};

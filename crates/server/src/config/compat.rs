@@ -2,7 +2,7 @@
 //!
 //! A file that passes the checks is never changed, and an explicit value is never replaced.
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 use url::Url;
 
 use super::check::{self, host_is_local};

@@ -5,18 +5,18 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use aegis_updates_core::base::address::redact_url;
-use aegis_updates_core::base::duration::Millis;
-pub use aegis_updates_host::adapter::http::{
+pub use aegis_updates_host_database::adapter::http::{
     Capacity, Condition, Counter, Endpoint, Listing, MemberPointers, MinFollowers, RestartGuard,
     Settings as Http,
 };
-use aegis_updates_host::installation::install::Install;
-pub use aegis_updates_host::process::StopSignal;
-use aegis_updates_host::process::command_line::CommandLine;
-pub use aegis_updates_host::process::launch::argument;
-use aegis_updates_host::process::pm2::ecosystem::EcosystemFile;
-use aegis_updates_host::storage::files;
+pub use aegis_updates_host_managers::StopSignal;
+use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::command_line::CommandLine;
+pub use aegis_updates_host_os::process::launch::argument;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_model::base::address::redact_url;
+use aegis_updates_model::base::duration::Millis;
 use serde::{Deserialize, Serialize};
 
 /// Replaces secret values in displayed configuration.

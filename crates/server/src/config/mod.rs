@@ -21,12 +21,12 @@ mod tests;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::limits::{QUORUM_LOSS_GRACE, VOTERS_MAX};
 use aegis_updates_host::availability::checks::Checks;
-use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::executor::Hooks;
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::{QUORUM_LOSS_GRACE, VOTERS_MAX};
 pub use check::Problem;
 pub use database::Database;
 use serde::{Deserialize, Serialize};

@@ -4,9 +4,9 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aegis_updates_api::summary::{Summary, Verdict};
-use aegis_updates_core::advice::daemon_unit::UnitAction;
-use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
-use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_cluster::advice::daemon_unit::UnitAction;
+use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_raft::pki::{self, Credentials};
 
 const WARNING_PERIOD_MS: u64 = 30 * 86_400_000;

@@ -3,7 +3,7 @@
 //! The functions are pure. Their callers read the clocks through `HostClock`, so that tests can
 //! make them jump.
 
-use aegis_updates_core::state_machine::state::ClusterMeta;
+use aegis_updates_cluster::state_machine::state::ClusterMeta;
 use aegis_updates_raft::store::{AppendTime, ClockReading};
 
 /// Returns the milliseconds since this host last appended an entry, counting only time during which

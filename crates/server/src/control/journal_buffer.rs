@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use aegis_updates_core::journal::record::Record;
+use aegis_updates_cluster::journal::record::Record;
 
 use super::service::JournalCursor;
 
@@ -65,8 +65,8 @@ fn cursor(record: &Record) -> JournalCursor {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::digest::Digest;
-    use aegis_updates_core::journal::fact::Fact;
+    use aegis_updates_cluster::journal::fact::Fact;
+    use aegis_updates_model::base::digest::Digest;
 
     use super::*;
 

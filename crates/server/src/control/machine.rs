@@ -1,4 +1,4 @@
-//! Adapts the deterministic state machine in `aegis_updates_core::state_machine` to the Raft
+//! Adapts the deterministic state machine in `aegis_updates_cluster::state_machine` to the Raft
 //! crate's `Application` trait.
 //!
 //! It decodes each committed entry, applies it, converts the changes to storage rows, and publishes
@@ -11,16 +11,16 @@
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, SnapshotId};
-use aegis_updates_core::base::msgpack::INITIAL_CAPACITY;
-use aegis_updates_core::base::{msgpack, version};
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_core::state_machine::submission::{Position, Submission};
-use aegis_updates_core::state_machine::{apply, managed_state, persistence, snapshots};
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::submission::{Position, Submission};
+use aegis_updates_cluster::state_machine::{apply, managed_state, persistence, snapshots};
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, SnapshotId};
+use aegis_updates_model::base::msgpack::INITIAL_CAPACITY;
+use aegis_updates_model::base::{msgpack, version};
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, EntryKind, RestoreError, Row, StoredRow,
 };
@@ -377,12 +377,12 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, rmp_serde::d
 mod tests {
     use std::collections::BTreeMap;
 
-    use aegis_updates_core::access::principal::Principal;
-    use aegis_updates_core::access::token::Permission;
-    use aegis_updates_core::state_machine::commands::{
+    use aegis_updates_cluster::state_machine::commands::{
         Command, CreateToken, RaiseVersion, Settings, Tick,
     };
-    use aegis_updates_core::state_machine::state::Cluster;
+    use aegis_updates_cluster::state_machine::state::Cluster;
+    use aegis_updates_model::access::principal::Principal;
+    use aegis_updates_model::access::token::Permission;
     use serde_json::json;
 
     use super::*;

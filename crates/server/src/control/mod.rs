@@ -9,7 +9,7 @@
 //!
 //! Every daemon also runs the background tasks defined here. `reconciler`, `term`, `notifier` and
 //! `releases` act only on the leader, and `snapshots` acts on every member. The rules themselves
-//! are in the `state_machine` and `decision` modules of `aegis_updates_core`, which do no I/O.
+//! are in the `state_machine` and `decision` modules of `aegis_updates_cluster`, which do no I/O.
 
 pub mod service;
 pub mod snapshots;

@@ -10,11 +10,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::decision::decide::{decide, reason_for};
-use aegis_updates_core::fleet::view::{ClusterView, Liveness};
-use aegis_updates_core::state_machine::commands::{Command, RecordHandoffFailure};
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::decision::decide::{decide, reason_for};
+use aegis_updates_cluster::state_machine::commands::{Command, RecordHandoffFailure};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::fleet::view::{ClusterView, Liveness};
 use aegis_updates_raft::view::Role;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::state_machine::commands::UpdateMetadata;
+use aegis_updates_cluster::state_machine::commands::UpdateMetadata;
+use aegis_updates_model::base::duration::Millis;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 

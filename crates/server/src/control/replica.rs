@@ -12,19 +12,19 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_api::member::Order;
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::{CLOCK_SKEW_MAX, HEALTH_AGE_MAX, RECONNECT_GRACE};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::commands::{
     Apply, Change, Command, MarkNodeDown, OpenMembership, RaiseVersion, ReleaseSlot,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::snapshots::{configured_approvals, voter_names};
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::submission::{Submission, run_ms};
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::snapshots::{configured_approvals, voter_names};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::{Submission, run_ms};
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::{CLOCK_SKEW_MAX, HEALTH_AGE_MAX, RECONNECT_GRACE};
 use aegis_updates_raft::application::Payload;
 use aegis_updates_raft::member::Member;
 use aegis_updates_raft::store::HostClock;

@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::limits::{IDLE_TICK_INTERVAL, TICK_INTERVAL};
-use aegis_updates_core::state_machine::commands::{Command, OpenTerm, Tick};
-use aegis_updates_core::state_machine::state::Term;
-use aegis_updates_core::state_machine::wall_clock;
+use aegis_updates_cluster::state_machine::commands::{Command, OpenTerm, Tick};
+use aegis_updates_cluster::state_machine::state::Term;
+use aegis_updates_cluster::state_machine::wall_clock;
+use aegis_updates_model::base::limits::{IDLE_TICK_INTERVAL, TICK_INTERVAL};
 use aegis_updates_raft::view::Role;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
@@ -191,7 +191,7 @@ fn boot_ms(replica: &Replica) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::state_machine::state::Term;
+    use aegis_updates_cluster::state_machine::state::Term;
 
     use super::{OpenTermStatus, open_term_status, unreported_ms};
 

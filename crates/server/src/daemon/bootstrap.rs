@@ -7,16 +7,16 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::access::secret::{JoinTicket, Secret};
-use aegis_updates_core::base::address::host_of;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::version;
-use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_core::state_machine::commands::{FormCluster, JoinCluster, Settings};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::trust::Keyring;
+use aegis_updates_cluster::state_machine::commands::{FormCluster, JoinCluster, Settings};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_model::access::secret::{JoinTicket, Secret};
+use aegis_updates_model::base::address::host_of;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::version;
+use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_raft::network::{JOIN, accepts_as_member, request_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use http::{Method, StatusCode};
@@ -68,7 +68,7 @@ pub enum Error {
     #[error("{0}")]
     Credentials(pki::Error),
     #[error("{0}: {cause}", cause = .0.source)]
-    Directories(aegis_updates_host::storage::files::Error),
+    Directories(aegis_updates_host_os::storage::files::Error),
     /// Another cluster manages this database, according to the marker file next to its binary.
     #[error("cluster {cluster} already manages this database. If this host was reinstalled, run \
          `aegis-updates cluster remove NODE` and `aegis-updates cluster join-token` on another \

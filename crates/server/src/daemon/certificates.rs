@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use aegis_updates_core::advice::daemon_unit::name_instances;
-use aegis_updates_core::advice::wait_reasons::WaitKind;
-use aegis_updates_core::base::address::host_of;
+use aegis_updates_cluster::advice::daemon_unit::name_instances;
+use aegis_updates_cluster::advice::wait_reasons::WaitKind;
+use aegis_updates_model::base::address::host_of;
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 
 use super::bootstrap::wall_now;
@@ -74,7 +74,9 @@ fn read_expiries(config: &Config) -> Expiries {
         .ok()
         .flatten();
     let api = config.tls.as_ref().and_then(|tls| {
-        pki::earliest_expiry(&aegis_updates_host::storage::files::read_pem(&tls.certificate).ok()?)
+        pki::earliest_expiry(
+            &aegis_updates_host_os::storage::files::read_pem(&tls.certificate).ok()?,
+        )
     });
     Expiries::new(credentials.as_ref(), api)
 }

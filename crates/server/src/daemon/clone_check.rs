@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host::storage::json_file;
+use aegis_updates_host_os::storage::json_file;
 use aegis_updates_raft::network::member_at;
 use aegis_updates_raft::pki::{self, Credentials};
 use serde::{Deserialize, Serialize};

@@ -4,8 +4,8 @@ use std::fs::DirBuilder;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::io_context;
 
 use crate::config::Config;
 

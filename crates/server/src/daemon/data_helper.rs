@@ -7,14 +7,14 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::helper::{self, Job};
-use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::Protector;
 use aegis_updates_host::protection::launcher::Helper;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_managers::ProcessManager;
 use anyhow::anyhow;
 
 use super::data_directory::DataDirectory;

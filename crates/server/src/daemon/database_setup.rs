@@ -1,11 +1,11 @@
 //! The warnings of `doctor` about how the database replicates and is restarted.
 
-use aegis_updates_host::adapter::Adapter;
-use aegis_updates_host::process::command_line::CommandLine;
-use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::launch::Launch;
-use aegis_updates_host::process::pm2::{App, BootRisk, boot_risk, pm2_shell_command};
-use aegis_updates_host::process::systemd::{drop_in_command, find_rival};
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
+use aegis_updates_host_managers::service::pm2::{App, BootRisk, boot_risk, pm2_shell_command};
+use aegis_updates_host_managers::service::systemd::{drop_in_command, find_rival};
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::process::launch::Launch;
 
 use super::host;
 use crate::config::Config;

@@ -7,9 +7,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::fleet::disk::{Cause, DiskFault};
-use aegis_updates_host::storage::files::run_blocking;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::fleet::disk::{Cause, DiskFault};
 use futures_util::future::join_all;
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::time::{sleep, timeout};

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::{fmt, io};
 
 use aegis_updates_host::agent::ledger_file;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::process;
-use aegis_updates_host::process::lock;
-use aegis_updates_host::storage::{files, json_file};
+use aegis_updates_host_managers as managers;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::process::lock;
+use aegis_updates_host_os::storage::{files, json_file};
 use aegis_updates_raft::member::StartError;
 use aegis_updates_raft::pki;
 use aegis_updates_raft::store::OpenError;
@@ -44,7 +44,7 @@ pub enum Error {
     /// The configuration refers to something that is invalid or missing on this host.
     Host(host::Error),
     /// The database's process manager reported an error that retrying cannot fix.
-    Process(process::Error),
+    Process(managers::Error),
     /// The ledger, the host agent's record of its progress, could not be loaded.
     Ledger(ledger_file::Error),
     /// The lock that allows only one agent to act on the host could not be taken.

@@ -9,21 +9,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::address::host_and_port;
-use aegis_updates_core::plans::origins::Origins;
-use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
-use aegis_updates_host::binary::Client;
-use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::{
-    CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
+use aegis_updates_host::{protection, supervisor};
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_database::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
+use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
+use aegis_updates_host_managers::{
+    CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd,
 };
-use aegis_updates_host::storage::files::{io_context, read_settings};
-use aegis_updates_host::storage::json_file::is_too_new;
-use aegis_updates_host::storage::{files, json_file};
-use aegis_updates_host::system::session::{Owner, ResourceLimits};
-use aegis_updates_host::system::users;
-use aegis_updates_host::trust::Keyring;
-use aegis_updates_host::{adapter, protection, supervisor};
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::{io_context, read_settings};
+use aegis_updates_host_os::storage::json_file::is_too_new;
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::system::session::{Owner, ResourceLimits};
+use aegis_updates_host_os::system::users;
+use aegis_updates_host_release::binary::Client;
+use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_model::base::address::host_and_port;
+use aegis_updates_model::plans::origins::Origins;
 
 use super::data_directory::DataDirectory;
 use super::{probe_commands, supervisor_commands};

@@ -5,8 +5,8 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use aegis_updates_host::binary::{require_space, require_writable};
-use aegis_updates_host::storage::files::{self, io_context};
+use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_release::binary::{require_space, require_writable};
 
 use super::data_directory::DataDirectory;
 use super::doctor::is_daemon_running;

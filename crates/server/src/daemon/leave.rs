@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::process::hand_back::{self, Step};
-use aegis_updates_host::process::relocation::Relocation;
+use aegis_updates_host::protection;
 use aegis_updates_host::protection::stop_unit;
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::files::io_context;
-use aegis_updates_host::{binary, copies, protection};
+use aegis_updates_host_database::copies;
+use aegis_updates_host_managers::hand_back::{self, Step};
+use aegis_updates_host_managers::service::relocation::Relocation;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_release::binary;
 
 use super::data_directory::DataDirectory;
 use super::identity::Identity;

@@ -12,8 +12,8 @@ use std::time::Duration;
 use std::{fs, io};
 
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, serve_agent_check};
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::io_context;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;

@@ -11,34 +11,34 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::text::strip_escapes;
-use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_core::forecast::Forecast;
-use aegis_updates_core::plans::origins::{Origins, archive_digest};
-use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_core::state_machine::commands::UpdateAddresses;
-use aegis_updates_host::adapter::{Adapter, Peer};
+use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::availability::moved_clients::strands_writes;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::binary::archive::release_dirs;
-use aegis_updates_host::binary::fetch::upload::Upload;
-use aegis_updates_host::binary::inspect::{Finding, InspectRequest, Inspector};
-use aegis_updates_host::binary::{Client, Error, published_digest, require_writable};
 use aegis_updates_host::cluster_link::Piece;
 use aegis_updates_host::executor::peer_fetch::{OFFSET_PAST_END, serve_piece};
 use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
 use aegis_updates_host::forecast::Forecaster;
-use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::protection::sources;
 use aegis_updates_host::shared_binary::{self, Neighbors};
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::space::free_space;
-use aegis_updates_host::trust;
-use aegis_updates_host::trust::VerifiedRepository;
-use aegis_updates_host::trust::transport::MetadataSource;
+use aegis_updates_host_database::adapter::{Adapter, Peer};
+use aegis_updates_host_managers::ProcessManager;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::space::free_space;
+use aegis_updates_host_release::binary::archive::release_dirs;
+use aegis_updates_host_release::binary::fetch::upload::Upload;
+use aegis_updates_host_release::binary::inspect::{Finding, InspectRequest, Inspector};
+use aegis_updates_host_release::binary::{Client, Error, published_digest, require_writable};
+use aegis_updates_host_release::trust;
+use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_host_release::trust::transport::MetadataSource;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::text::strip_escapes;
+use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::forecast::Forecast;
+use aegis_updates_model::plans::origins::{Origins, archive_digest};
+use aegis_updates_model::releases::repository::Repository;
 use aegis_updates_raft::pki::{self, Authority};
 use anyhow::{Context as _, bail};
 use futures_util::future::BoxFuture;
@@ -399,8 +399,8 @@ pub fn probe(adapter: Arc<Adapter>) -> Probe {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host::binary::FetchConfig;
-    use aegis_updates_host::trust::Keyring;
+    use aegis_updates_host_release::binary::FetchConfig;
+    use aegis_updates_host_release::trust::Keyring;
 
     use super::*;
 

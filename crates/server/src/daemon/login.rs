@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host::adapter::aegis::{Credentials, Retry, explain_unavailable};
-use aegis_updates_host::storage::files::read_pem;
-use aegis_updates_host::system::shell::shell_quote;
+use aegis_updates_host_database::adapter::aegis::{Credentials, Retry, explain_unavailable};
+use aegis_updates_host_os::storage::files::read_pem;
+use aegis_updates_host_os::system::shell::shell_quote;
 use aegis_updates_http_client::{self as http_client, TlsTrust, TrustedCertificates, root_cause};
 use anyhow::{Context as _, anyhow};
 use reqwest::redirect::Policy;

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
 use aegis_updates_host::shared_binary::{Neighbor, Neighbors};
-use aegis_updates_host::storage::files;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 
 use super::host;
 use super::identity::Identity;

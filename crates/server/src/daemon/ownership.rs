@@ -3,10 +3,10 @@
 
 use std::time::Duration;
 
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::process::detect::is_watched_by_pm2;
-use aegis_updates_host::process::proc;
-use aegis_updates_host::storage::files;
+use aegis_updates_host_managers::service::detect::is_watched_by_pm2;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
 use tokio::time::sleep;
 
 use super::host;

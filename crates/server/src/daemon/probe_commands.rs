@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use aegis_updates_host::adapter;
-use aegis_updates_host::adapter::http::{CommandRunner, Environment};
-use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_database::adapter::http::{CommandRunner, Environment};
+use aegis_updates_host_os::storage::files::io_context;
 
 use super::host::{Error, lookup_user, read_environment};
 use crate::config::database::{Database, Http, Manager};

@@ -7,15 +7,15 @@
 use std::time::Duration;
 use std::{fs, io};
 
-use aegis_updates_core::access::secret::JoinTicket;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_host::agent::ledger_file;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::process::lock;
-use aegis_updates_host::process::lock::ExecutorLock;
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host_os::process::lock;
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_model::access::secret::JoinTicket;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_node::host_machine::Ledger;
 use aegis_updates_raft::pki::Credentials;
 use aegis_updates_raft::view::Participation;
 use tokio::sync::watch;

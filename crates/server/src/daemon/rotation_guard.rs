@@ -6,13 +6,13 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
-use aegis_updates_host::process::identity::ProcessIdentity;
-use aegis_updates_host::storage::json_file;
-use aegis_updates_host::system::boot_clock::BootClock;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 

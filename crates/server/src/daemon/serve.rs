@@ -8,22 +8,22 @@ use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aegis_updates_core::access::secret::JoinTicket;
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     Command, FormCluster, RecoverCluster, UpdateAddresses,
 };
-use aegis_updates_core::state_machine::state;
-use aegis_updates_host::adapter::Adapter;
+use aegis_updates_cluster::state_machine::state;
 use aegis_updates_host::agent::ledger_file;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::binary::inspect::Inspector;
-use aegis_updates_host::binary::install::private_copy;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::executor;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
-use aegis_updates_host::trust::Keyring;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_release::binary::inspect::Inspector;
+use aegis_updates_host_release::binary::install::private_copy;
+use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_model::access::secret::JoinTicket;
+use aegis_updates_model::base::version::Supported;
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, Timing};

@@ -3,10 +3,10 @@
 
 use std::path::Path;
 
-use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::stop_export;
 use aegis_updates_host::protection::stop_unit::{self, StopUnit, TIME_LIMIT};
+use aegis_updates_host_os::process::launch::Launch;
 use anyhow::Context as _;
 use tokio::time::timeout;
 

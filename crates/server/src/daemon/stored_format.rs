@@ -1,10 +1,10 @@
 //! Checks, migrates and records the stored format of a data directory, which is the version of its
 //! on-disk layout.
 
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::storage::files::io_context;
-use aegis_updates_host::storage::{files, json_file};
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_raft::store;
 
 use super::data_directory::DataDirectory;

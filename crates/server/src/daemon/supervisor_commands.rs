@@ -9,9 +9,9 @@ use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use aegis_updates_host::process::proc;
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::io_context;
 
 use super::unit_environment;
 

@@ -7,17 +7,17 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::host_machine::{Host, Ledger};
-use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::agent::driver::Driver;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::executor::{Executor, HookRunner};
-use aegis_updates_host::process;
-use aegis_updates_host::process::lock::ExecutorLock;
-use aegis_updates_host::storage::files::run_blocking;
-use aegis_updates_host::system::boot_clock::BootClock;
+use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_managers as managers;
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_node::host_machine::{Host, Ledger};
 use tokio::sync::watch;
 
 use super::data_directory::DataDirectory;
@@ -60,7 +60,7 @@ impl Worker<'_> {
         match process.ensure_manager_running().await {
             Ok(_) => {}
             // The running database is not the configured one, which retrying cannot fix.
-            Err(error @ process::Error::ForeignDatabase { .. }) => {
+            Err(error @ managers::Error::ForeignDatabase { .. }) => {
                 return Err(Error::Process(error));
             }
             // The driver keeps retrying, and reports the database as down in the meantime.

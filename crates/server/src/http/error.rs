@@ -2,7 +2,7 @@
 //! an unavailable cluster.
 
 use aegis_updates_api::problem::{self, DETAIL_ALIASES};
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};

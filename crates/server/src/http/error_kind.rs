@@ -1,5 +1,5 @@
 //! Every error that the HTTP layer itself returns, with its status, stable code and default remedy.
-//! Errors from the state machine are in `aegis_updates_core::state_machine::refusal`.
+//! Errors from the state machine are in `aegis_updates_cluster::state_machine::refusal`.
 
 use axum::http::StatusCode;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_core::access::principal::Role;
+use aegis_updates_model::access::principal::Role;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;

@@ -1,6 +1,6 @@
 //! Maps each kind of rejected command to an HTTP status.
 
-use aegis_updates_core::state_machine::refusal::Kind;
+use aegis_updates_cluster::state_machine::refusal::Kind;
 use axum::http::StatusCode;
 
 pub const fn status(kind: Kind) -> StatusCode {

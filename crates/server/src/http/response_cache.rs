@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, Response, header};
 use tokio::sync::OnceCell;

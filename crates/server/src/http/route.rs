@@ -6,8 +6,8 @@
 use std::future::Future;
 
 use aegis_updates_api::{EmptyBody, Success};
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::limits::BACKUP_SIZE_MAX;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::limits::BACKUP_SIZE_MAX;
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Method, Response, StatusCode, header};
 use futures_util::future::BoxFuture;
@@ -159,7 +159,7 @@ macro_rules! routes {
         $(, $with:ident($($argument:expr)?))*;
     )*) => {
         pub fn routes() -> Vec<$crate::http::route::Route> {
-            use aegis_updates_core::access::principal::Role;
+            use aegis_updates_model::access::principal::Role;
             vec![$(
                 $(#[$when])*
                 $crate::http::route::Route::new(

@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::{PREFIX, random};
-use aegis_updates_core::access::principal::Principal;
+use aegis_updates_model::access::principal::Principal;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request, State};

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::cache::local::Cache;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_cluster::cache::local::Cache;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::access::principal::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 

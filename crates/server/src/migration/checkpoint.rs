@@ -12,13 +12,13 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::state_machine::apply::apply_first_of_term;
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::submission::Position;
-use aegis_updates_core::state_machine::table::{RowError, Stored};
-use aegis_updates_core::state_machine::{persistence, table};
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::apply::apply_first_of_term;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::Position;
+use aegis_updates_cluster::state_machine::table::{RowError, Stored};
+use aegis_updates_cluster::state_machine::{persistence, table};
+use aegis_updates_model::base::base64::Base64;
 use aegis_updates_raft::application::{Applied, Column, Payload, Row};
 use aegis_updates_raft::member::{Member, WriteError};
 use serde::{Deserialize, Serialize};

@@ -5,14 +5,14 @@
 //! current type. A field that is new in format 2 gets its serde default. The strings in this file
 //! are stored names, which can differ from the Rust names.
 
-use aegis_updates_core::base::msgpack;
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::host_machine::Ledger;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::state_machine::persistence;
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::submission::Submission;
-use aegis_updates_core::state_machine::table::{Stored, decode};
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::Submission;
+use aegis_updates_cluster::state_machine::table::{Stored, decode};
+use aegis_updates_model::base::msgpack;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_node::host_machine::Ledger;
 use anyhow::{Context as _, bail};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

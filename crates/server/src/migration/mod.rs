@@ -23,12 +23,12 @@ mod supervisor;
 use std::path::Path;
 use std::{fs, io};
 
-use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::process::lock;
-use aegis_updates_host::process::lock::ExecutorLock;
-use aegis_updates_host::storage::files::io_context;
-use aegis_updates_host::storage::{files, json_file};
+use aegis_updates_host_os::process::lock;
+use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_node::host_machine::Ledger;
 use aegis_updates_raft::store::{self, Identity, OpenError};
 use serde_json::Value;
 

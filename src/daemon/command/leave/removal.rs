@@ -7,7 +7,7 @@ use aegis_updates_api::cluster::{Member, MemberRole, Members};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
-use aegis_updates_core::advice::wait_reasons::REMOVED_MEMBER;
+use aegis_updates_cluster::advice::wait_reasons::REMOVED_MEMBER;
 use tokio::time::{Instant, sleep};
 
 use super::Node;

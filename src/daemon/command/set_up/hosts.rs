@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use aegis_updates_api::client::Client;
 use aegis_updates_cli::Exit;
-use aegis_updates_core::base::address::host_of;
-use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_model::base::address::host_of;
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_server::config::Listen;
 use aegis_updates_server::daemon::adopt::{OtherHost, installed_configs};
 use futures_util::future::join_all;

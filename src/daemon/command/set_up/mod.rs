@@ -21,7 +21,7 @@ use aegis_updates_api::summary::{Summary, Verdict};
 use aegis_updates_cli::commands::status;
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
-use aegis_updates_core::access::secret::JoinTicket;
+use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_server::config::check::host_is_local;
 use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::daemon::adopt::{

@@ -4,8 +4,8 @@
 use aegis_updates_api::summary::Verdict;
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::storage::files;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::storage::files;
 use aegis_updates_server::daemon::adopt::{self, GeneratedConfig};
 use aegis_updates_server::daemon::doctor::is_daemon_running;
 

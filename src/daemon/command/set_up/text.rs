@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_host::process::detect::DetectedManager;
+use aegis_updates_host_managers::service::detect::DetectedManager;
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_server::daemon::adopt::{Adoption, DetectedNode, GeneratedConfig, OtherHost};
 
 pub const NOT_READY: &str =

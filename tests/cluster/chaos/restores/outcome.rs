@@ -2,7 +2,7 @@
 //! forked comes from the test's own records, never from the members' reports.
 
 use aegis_updates_api::summary::Verdict;
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_raft::view::Participation;
 use aegis_updates_testbed::chaos::harness::checks::lineage::{Lineage, Point};
 

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::snapshots::Status;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::snapshots::Status;
+use aegis_updates_cluster::state_machine::commands::{
     Command, ProposeSnapshot, PruneJournal, RevokeToken,
 };
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::state::{Reply, State};
 use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::service::{
     MembershipService as _, StateService as _, WriteError,

@@ -4,10 +4,10 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_host::adapter::RejoinEvidence;
-use aegis_updates_host::adapter::aegis::{Aegis, Credentials, Settings};
-use aegis_updates_host::process::proc::find_database;
+use aegis_updates_host_database::adapter::RejoinEvidence;
+use aegis_updates_host_database::adapter::aegis::{Aegis, Credentials, Settings};
+use aegis_updates_host_os::process::proc::find_database;
+use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_testbed::http_client;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates_api::nodes::Node;
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::plans::progress::Step;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;

@@ -2,10 +2,10 @@
 
 use std::fs;
 
-use aegis_updates_core::data::carry::SETTINGS;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::adapter::{Adapter, Peer};
+use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_database::adapter::{Adapter, Peer};
+use aegis_updates_model::data::carry::SETTINGS;
+use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use http::Method;

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use aegis_updates_core::data::reading::Reading;
-use aegis_updates_host::adapter::aegis::count::{Context, KnownItems, Server};
-use aegis_updates_host::adapter::aegis::{Credentials, Settings};
-use aegis_updates_host::adapter::{Adapter, Aegis, RejoinEvidence};
-use aegis_updates_host::copies::DataDir;
+use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
+use aegis_updates_host_database::adapter::aegis::{Credentials, Settings};
+use aegis_updates_host_database::adapter::{Adapter, Aegis, RejoinEvidence};
+use aegis_updates_host_database::copies::DataDir;
 use aegis_updates_http_client::TlsTrust;
+use aegis_updates_model::data::reading::Reading;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::ports::lease;

@@ -17,7 +17,8 @@ pub fn unsent(paths: &[String]) -> Vec<String> {
                     .all(|(a, b)| a == b || a.starts_with('{'))
         })
     };
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/host/src/adapter/aegis");
+    let source =
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("crates/host-database/src/adapter/aegis");
     routes_in(&source)
         .into_iter()
         .filter(|it| !is_sent(it))

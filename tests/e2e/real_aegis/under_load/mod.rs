@@ -6,7 +6,7 @@ mod files;
 pub mod prune;
 pub mod scenarios;
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::timings::Timings;
 use aegis_updates_testbed::{report, stage};

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::haproxy::Haproxy;

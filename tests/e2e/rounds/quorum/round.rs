@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates_api::journal::Record;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_testbed::releases::Release;
 use futures_util::future::join_all;
 use tokio::time::sleep;

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::final_state::wait_until_settled;

@@ -11,8 +11,8 @@ mod baseline_loss;
 mod leg;
 mod script;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::error::Error;
 use aegis_updates_testbed::load::Acknowledged;

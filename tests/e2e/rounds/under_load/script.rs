@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::plans::progress::Step;
 
 /// How a trip returns to the old version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,18 +2,18 @@
 
 use aegis_updates_api::plan::NodeStatus;
 use aegis_updates_api::preview::deduct_skipped_waits;
-use aegis_updates_core::advice::attention::pending_plan_wait;
-use aegis_updates_core::advice::wait_reasons::database_down;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::data::status::{LossCause, LostData};
-use aegis_updates_core::fleet::view::Liveness;
-use aegis_updates_core::plans::balancer_waits::BalancerWait;
-use aegis_updates_core::plans::data_policy::REVIEW_PAUSE;
-use aegis_updates_core::releases::quarantine::Cause;
-use aegis_updates_core::state_machine::no_return;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::advice::attention::pending_plan_wait;
+use aegis_updates_cluster::advice::wait_reasons::database_down;
+use aegis_updates_cluster::state_machine::no_return;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::data::status::{LossCause, LostData};
+use aegis_updates_model::fleet::view::Liveness;
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
+use aegis_updates_model::releases::quarantine::Cause;
 
 use super::*;
 

@@ -10,13 +10,13 @@ mod error;
 #[doc(hidden)]
 pub mod harness;
 
-pub use aegis_updates_core::base::ids::{NodeName, PlanId};
-pub use aegis_updates_core::journal::fact::Fact;
-pub use aegis_updates_core::journal::record::Record;
-pub use aegis_updates_core::plans::plan::{Direction, Status};
-pub use aegis_updates_core::plans::spec::Release;
-pub use aegis_updates_core::plans::strategy::Strategy;
-pub use aegis_updates_core::state_machine::refusal::Refusal;
+pub use aegis_updates_cluster::journal::fact::Fact;
+pub use aegis_updates_cluster::journal::record::Record;
+pub use aegis_updates_cluster::state_machine::refusal::Refusal;
+pub use aegis_updates_model::base::ids::{NodeName, PlanId};
+pub use aegis_updates_model::plans::plan::{Direction, Status};
+pub use aegis_updates_model::plans::spec::Release;
+pub use aegis_updates_model::plans::strategy::Strategy;
 
 #[cfg(not(feature = "replay"))]
 pub use self::cluster::Cluster;

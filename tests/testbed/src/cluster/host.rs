@@ -7,8 +7,8 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output, Stdio};
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_host::binary::FetchConfig;
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_server::config;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};

@@ -9,27 +9,27 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::access::secret::Secret;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
-use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::fleet::observation::{Database, IntentResult, Observation, Report};
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::plans::spec::{Binary, Release, Spec};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::releases::repository::{Metadata, Repository};
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     AcceptPermit, Command, CreateToken, ExecutePlan, FormCluster, Grant, JoinCluster, Purpose,
     Settings,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_core::state_machine::submission::{RequestKey, Submission};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::submission::{RequestKey, Submission};
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::access::secret::Secret;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::base::version::Supported;
+use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_model::fleet::intent::{Evidence, Permit, PermitKind};
+use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::fleet::observation::{Database, IntentResult, Observation, Report};
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::plans::spec::{Binary, Release, Spec};
+use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::releases::repository::{Metadata, Repository};
 use aegis_updates_server::control::peers::wire::SampleRequest;
 use futures_util::stream::{self, StreamExt as _};
 

@@ -10,19 +10,19 @@ use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use aegis_updates_api::member::{Identity, Order};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_core::state_machine::persistence::digest_of_effects;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_core::state_machine::submission::Submission;
-use aegis_updates_host::binary::inspect::InspectRequest;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::persistence::digest_of_effects;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::submission::Submission;
 use aegis_updates_host::cluster_link::Piece;
-use aegis_updates_host::trust;
-use aegis_updates_host::trust::VerifiedRepository;
+use aegis_updates_host_release::binary::inspect::InspectRequest;
+use aegis_updates_host_release::trust;
+use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::releases::repository::Repository;
 use aegis_updates_raft::application::{Node as RaftNode, Payload};
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy, Timing};
@@ -315,7 +315,8 @@ impl LocalHost for StubHost {
         _: Vec<String>,
     ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>> {
         // An archive never finishes downloading.
-        let is_binary = !aegis_updates_host::binary::archive::has_archive_extension(&request.url);
+        let is_binary =
+            !aegis_updates_host_release::binary::archive::has_archive_extension(&request.url);
         Box::pin(ready(Ok(is_binary.then_some(request.digest))))
     }
 

@@ -9,31 +9,31 @@ use std::time::Duration;
 use aegis_updates_api::member::{
     Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
 };
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::access::secret::Secret;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::advice::wait_reasons::Wait;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::plans::progress::Status;
-use aegis_updates_core::plans::spec::Spec;
-use aegis_updates_core::releases::manifest::Manifest;
-use aegis_updates_core::releases::platform;
-use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_core::state_machine::apply::apply;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::advice::wait_reasons::Wait;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::apply::apply;
+use aegis_updates_cluster::state_machine::commands::{
     Command, CreateToken, FormCluster, OpenTerm, Settings,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
-use aegis_updates_host::binary::fetch::upload::Upload;
-use aegis_updates_host::binary::inspect::InspectRequest;
-use aegis_updates_host::trust;
-use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::submission::{Position, RequestKey, Submission};
+use aegis_updates_host_release::binary::fetch::upload::Upload;
+use aegis_updates_host_release::binary::inspect::InspectRequest;
+use aegis_updates_host_release::trust;
+use aegis_updates_host_release::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::access::secret::Secret;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::plans::progress::Status;
+use aegis_updates_model::plans::spec::Spec;
+use aegis_updates_model::releases::manifest::Manifest;
+use aegis_updates_model::releases::platform;
+use aegis_updates_model::releases::repository::Repository;
 use aegis_updates_server::control::service::{
     ArtifactService, HostService, JournalCursor, JournalError, MembershipAction, MembershipService,
     MetadataSource, PlanningService, Readiness, RepositoryService, StateService, StatusService,

@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::releases::certificate::verify_signature;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::base64::Base64;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::releases::certificate::verify_signature;
 
 use crate::trace::Trace;
 

@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::ids::{Generation, NodeName};
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::{Generation, NodeName};
 
 use super::check_facts;
 use super::journal_state::JournalState;
@@ -139,7 +139,7 @@ fn check_start_count(trace: &Trace, result_entry: &FactEntry) -> Option<String> 
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::fleet::intent::PermitKind;
+    use aegis_updates_model::fleet::intent::PermitKind;
 
     use super::*;
     use crate::rules::fixtures::{all_healthy, answered, granted, permitted, process, valid_trace};

@@ -68,8 +68,8 @@ fn running_at(trace: &Trace, at_ms: u64) -> BTreeMap<&str, &str> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::ids::PlanId;
-    use aegis_updates_core::journal::fact::Fact;
+    use aegis_updates_cluster::journal::fact::Fact;
+    use aegis_updates_model::base::ids::PlanId;
 
     use super::*;
     use crate::rules::fixtures::{fact, final_state, valid_trace};

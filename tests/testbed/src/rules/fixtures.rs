@@ -10,10 +10,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates_core::fleet::intent::{Evidence, PermitKind};
-use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_model::fleet::intent::{Evidence, PermitKind};
+use aegis_updates_model::fleet::observation::Database;
 
 use crate::trace::{
     FORMAT, FactEntry, Fault, FinalState, Header, InstallPath, Plan, Process, Trace, TraceEvent,

@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::fleet::intent::{Evidence, PermitKind};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::fleet::intent::{Evidence, PermitKind};
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::strategy::Strategy;
 
 /// The members, plans and restrictions at one position in the journal.
 #[derive(Debug, Clone, Default)]

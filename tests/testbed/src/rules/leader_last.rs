@@ -7,8 +7,8 @@
 //! A drain permit, the host's committed request to take its node out of rotation, is accepted only
 //! in the term of its grant. Otherwise the node could have become the leader in between.
 
-use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::fleet::intent::PermitKind;
 
 use super::check_facts;
 use super::journal_state::JournalState;

@@ -5,8 +5,8 @@
 //! journal is used only to attribute a stop to a plan. A plan stops a database only after a restart
 //! permit, the host's committed request to restart it.
 
-use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::fleet::intent::PermitKind;
 
 use crate::trace::{Process, Trace};
 

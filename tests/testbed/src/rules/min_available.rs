@@ -5,9 +5,9 @@
 //! gives it a slot, the right to be down. Nodes that were healthy at that moment may hold at most
 //! `max_unavailable` slots.
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::intent::Evidence;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::intent::Evidence;
 
 use super::check_facts;
 use super::journal_state::{JournalState, sampled_health};
@@ -72,7 +72,7 @@ pub fn check_min_available(
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::ids::MemberId;
+    use aegis_updates_model::base::ids::MemberId;
 
     use super::*;
     use crate::rules::fixtures::{all_healthy, fact, granted, health_sample, valid_trace};

@@ -38,7 +38,7 @@ pub mod write_fence;
 #[cfg(test)]
 pub mod fixtures;
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 
 use self::journal_state::JournalState;
 use crate::trace::Trace;

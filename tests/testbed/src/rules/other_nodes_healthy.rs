@@ -6,7 +6,7 @@
 //! nodes of the same plan do not block each other. An operator can also override this safety check,
 //! which is named `outsiders`.
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 
 use super::check_facts;
 use super::journal_state::{JournalState, sampled_health};
@@ -53,7 +53,7 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::ids::MemberId;
+    use aegis_updates_model::base::ids::MemberId;
 
     use super::*;
     use crate::rules::fixtures::{all_healthy, fact, granted, health_sample, valid_trace};

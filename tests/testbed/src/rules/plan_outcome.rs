@@ -2,10 +2,10 @@
 //! ended matches what its nodes run. `final_status` checks the same invariant on observed
 //! processes.
 
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::spec::Kind;
 
 /// Checks that every node of a `Completed` plan reports its version, and that no node of a
 /// `RolledBack` update still runs its binary.

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 
 use crate::trace::{Trace, TraceEvent};
 
@@ -53,7 +53,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::ids::PlanId;
+    use aegis_updates_model::base::ids::PlanId;
 
     use super::*;
     use crate::rules::fixtures::{all_healthy, fact, granted, node, valid_trace};

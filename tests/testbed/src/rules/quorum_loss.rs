@@ -8,8 +8,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::quorum_math::majority;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::quorum_math::majority;
 
 use crate::trace::{Trace, TraceEvent};
 
@@ -137,8 +137,8 @@ fn outages(trace: &Trace) -> Vec<(u64, u64)> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::ids::PlanId;
-    use aegis_updates_core::fleet::intent::PermitKind;
+    use aegis_updates_model::base::ids::PlanId;
+    use aegis_updates_model::fleet::intent::PermitKind;
 
     use super::*;
     use crate::rules::fixtures::{fact, fault, permitted, valid_trace};

@@ -5,7 +5,7 @@
 //! I17 also requires that release metadata versions and cache epochs never decrease. That part
 //! needs the cluster state and is checked in the simulation.
 
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
 
 use super::check_facts;
 use super::journal_state::JournalState;
@@ -32,9 +32,9 @@ pub fn check_fact(before: &JournalState, _: u64, fact: &Fact) -> Result<(), Stri
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::digest::Digest;
-    use aegis_updates_core::base::ids::PlanId;
-    use aegis_updates_core::plans::spec::Kind;
+    use aegis_updates_model::base::digest::Digest;
+    use aegis_updates_model::base::ids::PlanId;
+    use aegis_updates_model::plans::spec::Kind;
 
     use super::*;
     use crate::rules::fixtures::{fact, valid_trace};

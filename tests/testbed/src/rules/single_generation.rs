@@ -8,8 +8,8 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::ids::Generation;
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::Generation;
 
 use super::check_facts;
 use super::journal_state::JournalState;
@@ -100,7 +100,7 @@ fn overlapping_processes(trace: &Trace) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::fleet::intent::PermitKind;
+    use aegis_updates_model::fleet::intent::PermitKind;
 
     use super::*;
     use crate::rules::fixtures::{all_healthy, granted, permitted, process, valid_trace};

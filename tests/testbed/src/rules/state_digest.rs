@@ -2,8 +2,8 @@
 //! state digest. Tests that restart a daemon check separately that a Raft snapshot preserves the
 //! digest.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
 
 /// Compares a member's `digest` with the `known` digest of another member at the same index.
 pub fn check_digests_match(

@@ -8,9 +8,9 @@
 //! Durations use `run_ms`, the replicated clock that advances only while the cluster has a quorum.
 //! Facts are the events in the journal, the cluster's audit log.
 
-use aegis_updates_core::base::ids::SnapshotId;
-use aegis_updates_core::base::limits::{RUN_STEP_MAX, WRITE_BLOCK_MAX};
-use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::ids::SnapshotId;
+use aegis_updates_model::base::limits::{RUN_STEP_MAX, WRITE_BLOCK_MAX};
 
 use super::journal_state::JournalState;
 use crate::trace::{FactEntry, Trace, TraceEvent};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_host::helper::probe_sandbox;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use serde_json::Value;
 
 use super::{FinishedScenario, expected_rollback, file_name, finish, plan_body};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use aegis_updates_api::plans::PlanResponse;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::plans::strategy::OnNodeFailure;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use hyper::StatusCode;
 use serde_json::json;
 use tokio::time::{Instant, sleep};

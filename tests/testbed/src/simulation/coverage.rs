@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use aegis_updates_core::plans::{plan, progress};
-use aegis_updates_core::state_machine::scope_status;
+use aegis_updates_cluster::state_machine::scope_status;
+use aegis_updates_model::plans::{plan, progress};
 
 use super::faults::Fault;
 use super::situations::REQUIRED_SITUATIONS;

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
 
 use super::world::member::Daemon;
 use super::world::{Event, World};

@@ -12,21 +12,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
-use aegis_updates_core::host_machine::Input;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::state_machine::apply::{
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::apply::{
     Outcome, apply, apply_first_of_term, apply_membership,
 };
-use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, Grant, Purpose};
-use aegis_updates_core::state_machine::invariants::{Violation as Found, check};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_core::state_machine::submission::Position;
+use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command, Grant, Purpose};
+use aegis_updates_cluster::state_machine::invariants::{Violation as Found, check};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::submission::Position;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_node::host_machine::Input;
 
 use super::coverage::Coverage;
 use super::invariants;

@@ -1,12 +1,12 @@
 //! Counts the situations that a simulation seed reaches, and lists those that a long run must
 //! reach. An invariant check proves nothing unless the situation that it covers occurs.
 
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::plans::progress;
 
 use super::coverage::Coverage;
 

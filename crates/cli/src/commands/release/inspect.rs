@@ -7,8 +7,8 @@
 use std::path::Path;
 
 use aegis_updates_api::releases::{Release, Releases};
-use aegis_updates_core::releases::provenance::Provenance;
-use aegis_updates_host::trust::keys::digest;
+use aegis_updates_host_release::trust::keys::digest;
+use aegis_updates_model::releases::provenance::Provenance;
 
 use super::{format_size, names};
 use crate::commands::policy::format_activation;

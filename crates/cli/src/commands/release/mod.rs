@@ -12,11 +12,11 @@ use aegis_updates_api as api;
 use aegis_updates_api::releases::{
     ImportMetadata, Quarantine, Quarantined, Release, Releases, TrustRepository, Upload,
 };
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::journal::messages::describe_schedule;
-use aegis_updates_core::plans::version;
-use aegis_updates_core::releases::platform;
-use aegis_updates_host::trust::offline;
+use aegis_updates_cluster::journal::messages::describe_schedule;
+use aegis_updates_host_release::trust::offline;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::version;
+use aegis_updates_model::releases::platform;
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use semver::Version;
@@ -269,7 +269,7 @@ fn trust_request(
     product: Option<String>,
     copy: Option<PathBuf>,
 ) -> anyhow::Result<TrustRepository> {
-    let text = aegis_updates_host::storage::files::read_text(&root);
+    let text = aegis_updates_host_os::storage::files::read_text(&root);
     let text = text.with_context(|| format!("failed to read {}", root.display()))?;
     let document: Value = serde_json::from_str(&text).unwrap_or_default();
     if document["signed"]["_type"] != "root" {

@@ -10,17 +10,17 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api::timestamp::Moment;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::version;
-use aegis_updates_core::releases::certificate::Certificate;
-use aegis_updates_core::releases::manifest::Manifest;
-use aegis_updates_core::releases::platform;
-use aegis_updates_core::releases::provenance::Provenance;
-use aegis_updates_host::binary::archive;
-use aegis_updates_host::binary::archive::SelectionError;
-use aegis_updates_host::binary::fetch::source::RELEASE_MAX;
-use aegis_updates_host::trust::editor::LocalRepository;
-use aegis_updates_host::trust::keys::digest;
+use aegis_updates_host_release::binary::archive;
+use aegis_updates_host_release::binary::archive::SelectionError;
+use aegis_updates_host_release::binary::fetch::source::RELEASE_MAX;
+use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_host_release::trust::keys::digest;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::version;
+use aegis_updates_model::releases::certificate::Certificate;
+use aegis_updates_model::releases::manifest::Manifest;
+use aegis_updates_model::releases::platform;
+use aegis_updates_model::releases::provenance::Provenance;
 use anyhow::{Context as _, anyhow, bail};
 use clap::Args;
 use semver::Version;
@@ -196,7 +196,7 @@ pub async fn add(args: AddArgs) -> anyhow::Result<String> {
 fn certificate(path: &Path) -> anyhow::Result<Certificate> {
     let read = || -> anyhow::Result<Certificate> {
         let document: Value =
-            serde_json::from_str(&aegis_updates_host::storage::files::read_text(path)?)?;
+            serde_json::from_str(&aegis_updates_host_os::storage::files::read_text(path)?)?;
         let envelope = document.get("dsseEnvelope").unwrap_or(&document);
         Ok(serde_json::from_value(envelope.clone())?)
     };

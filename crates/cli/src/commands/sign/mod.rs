@@ -9,11 +9,11 @@ mod add;
 use std::path::PathBuf;
 
 pub use add::check_binary_or_archive;
-use aegis_updates_core::base::duration::{Millis, format_duration};
-use aegis_updates_core::plans::version;
-use aegis_updates_host::trust::editor::LocalRepository;
-use aegis_updates_host::trust::keys;
-use aegis_updates_host::trust::publish::publish;
+use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_host_release::trust::keys;
+use aegis_updates_host_release::trust::publish::publish;
+use aegis_updates_model::base::duration::{Millis, format_duration};
+use aegis_updates_model::plans::version;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use semver::Version;

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_api::summary::NodeState;
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::plans::version::truncate;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::plans::version::truncate;
 
 /// Up to this many nodes are listed individually, which fits on one screen with the headline.
 const MAX_UNGROUPED_NODES: usize = 15;

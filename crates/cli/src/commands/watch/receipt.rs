@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 use aegis_updates_api::summary::{Summary, Verdict};
-use aegis_updates_core::advice::wait_reasons::ROLLBACK_FAILED;
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::plans::spec::{Binary, Kind};
-use aegis_updates_core::released_text::{explain_code, has_cause, without_shared_cause};
+use aegis_updates_cluster::advice::wait_reasons::ROLLBACK_FAILED;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::spec::{Binary, Kind};
+use aegis_updates_model::released_text::{explain_code, has_cause, without_shared_cause};
 
 use super::totals;
 use crate::commands::{drain, findings, status};

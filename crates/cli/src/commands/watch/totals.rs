@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode};
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::data::routine::{FORGETS, LOGINS, Routine};
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::data::routine::{FORGETS, LOGINS, Routine};
 
 use crate::options::data_policy::notes;
 

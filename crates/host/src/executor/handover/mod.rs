@@ -10,10 +10,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::handover::{Handover, HandoverFacts, Standing};
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::HealthProbe;
+use aegis_updates_host_database::adapter::http::handover::{Outcome, Transfer};
+use aegis_updates_host_database::adapter::{Adapter, Http, Peer};
+use aegis_updates_host_os::storage::files::{self, run_blocking};
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::handover::{Handover, HandoverFacts, Standing};
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_node::host_machine::HealthProbe;
 use anyhow::{anyhow, bail};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -21,10 +25,6 @@ use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::Executor;
-use crate::adapter::http::handover::{Outcome, Transfer};
-use crate::adapter::{Adapter, Http, Peer};
-use crate::storage::files::{self, run_blocking};
-use crate::system::mutex::MutexExt as _;
 
 /// How long writes may be paused before a transfer is aborted.
 const ABORT_AFTER: Duration = Duration::from_secs(10);

@@ -3,12 +3,12 @@
 
 use std::fs;
 
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_host_database::adapter::http::Connection;
+use aegis_updates_model::base::ids::PlanId;
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::*;
-use crate::adapter::http::Connection;
 
 const STEP_DOWN: &str = "echo role:follower >> $1";
 

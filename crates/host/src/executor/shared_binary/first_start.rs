@@ -4,9 +4,9 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::spec::Binary;
-use aegis_updates_core::shared_binary::{Decision, decide};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::spec::Binary;
+use aegis_updates_node::shared_binary::{Decision, decide};
 use tokio::time::{sleep, timeout};
 
 use super::{Follower, State};

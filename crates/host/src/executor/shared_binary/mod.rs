@@ -6,29 +6,30 @@ mod first_start;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::host_machine::HealthProbe;
-use aegis_updates_core::plans::spec::Binary;
-use aegis_updates_core::plans::version::is_below;
-use aegis_updates_core::shared_binary::{Access, Decision, History, Sharer, decide, highest};
+use aegis_updates_host_managers::service::relocation::Relocation;
+use aegis_updates_host_managers::{RunningProcess, ServiceNeeds};
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::{io_failure, run_blocking};
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_release::binary::install::running::install_running_binary;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::plans::spec::Binary;
+use aegis_updates_model::plans::version::is_below;
+use aegis_updates_node::host_machine::HealthProbe;
+use aegis_updates_node::shared_binary::{Access, Decision, History, Sharer, decide, highest};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
 use super::latest::Latest;
 use super::{Executor, HostPaths};
-use crate::binary::install::running::install_running_binary;
 use crate::helper::Job;
-use crate::process::identity::ProcessIdentity;
-use crate::process::relocation::Relocation;
-use crate::process::{RunningProcess, ServiceNeeds, proc};
 use crate::shared_binary::problem::{Cause, Problem};
 use crate::shared_binary::replace::{Part, Prepared, Replacement};
 use crate::shared_binary::{Neighbor, Neighbors, servers};
-use crate::storage::files::{io_failure, run_blocking};
-use crate::storage::json_file;
-use crate::system::boot_clock;
 
 /// How long a failed move or replacement is reported before it is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(10);

@@ -11,13 +11,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
+use aegis_updates_host_database::adapter::fence_source;
+use aegis_updates_host_os::process::idle::is_computing;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::process::tcp::{self, Socket, StateFlags, Traffic};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use super::{OWN_MARK, POLL_INTERVAL, Settings};
-use crate::adapter::fence_source;
-use crate::process::tcp::{self, Socket, StateFlags, Traffic};
-use crate::process::{is_computing, proc};
 
 /// How long a request may take to finish, and how long the database may then take to abandon it.
 pub const REQUEST_GRACE: Duration = Duration::from_secs(5);

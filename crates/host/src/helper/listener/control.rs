@@ -26,15 +26,15 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::data::fence::{Fence, Order, Terms};
-use aegis_updates_core::data::replication::Report;
-use aegis_updates_core::data::unknown::Unknown;
-
-use crate::copies::is_missing;
-use crate::process::identity::ProcessIdentity;
-use crate::storage::files::{Error, io_context};
-use crate::storage::{files, json_file};
-use crate::system::boot_clock;
+use aegis_updates_host_database::copies::is_missing;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::storage::files::{Error, io_context};
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_model::data::fence::Fence;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::fence::{Order, Terms};
+use aegis_updates_node::data::replication::Report;
 
 /// The directory that holds these files and the stored writes.
 #[derive(Debug, Clone)]

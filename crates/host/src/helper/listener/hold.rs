@@ -1,6 +1,6 @@
 //! Raises the fence of one hold, and shows it to the daemon.
 
-use aegis_updates_core::data::fence::{Mode, Order, Terms};
+use aegis_updates_node::data::fence::{Mode, Order, Terms};
 use anyhow::Result;
 use tokio::time::{Duration, timeout};
 

@@ -6,13 +6,13 @@
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::data::fence::Order;
-use aegis_updates_core::data::replication::PAUSE_MAX_MS;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::system::mutex::MutexExt;
+use aegis_updates_node::data::fence::Order;
+use aegis_updates_node::data::replication::PAUSE_MAX_MS;
 use tokio::time::sleep;
 
 use super::control::{Control, Flag};
-use crate::system::boot_clock;
-use crate::system::mutex::MutexExt;
 
 /// How long the lease lasts without renewal. It is longer than a daemon needs to restart.
 const LEASE_MS: u64 = 30_000;

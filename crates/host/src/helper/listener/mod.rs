@@ -37,7 +37,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::{Facts, Mode, Order, Terms, next_mode};
+use aegis_updates_node::data::fence::{Facts, Mode, Order, Terms, next_mode};
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, Semaphore};

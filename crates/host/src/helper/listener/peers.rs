@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::{CLIENT_WAIT, Facts, Mode, Order, next_mode};
+use aegis_updates_model::data::fence::CLIENT_WAIT;
+use aegis_updates_node::data::fence::{Facts, Mode, Order, next_mode};
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, Request, Response, StatusCode, header};
 use axum::response::IntoResponse;

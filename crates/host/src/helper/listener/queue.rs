@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 use std::fs;
 use std::path::PathBuf;
 
-use aegis_updates_core::data::replication::Report;
+use aegis_updates_host_os::storage::files::{self, Error, io_context};
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_node::data::replication::Report;
 
 use super::control::{Control, Flag};
 use super::upstream::Delivery;
-use crate::storage::files::{self, Error, io_context};
-use crate::system::wall_clock::unix_ms;
 
 /// The file extension of a statement that is waiting to be sent.
 const STORED: &str = "json";

@@ -17,8 +17,11 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::{CLIENT_WAIT, Mode};
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_database::adapter::{FENCE_SOURCE_V6, fence_source};
+use aegis_updates_host_os::system::tools::{run_ip, run_tool, tool_command};
+use aegis_updates_model::data::fence::CLIENT_WAIT;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::fence::Mode;
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::net::unix::pipe;
@@ -26,8 +29,6 @@ use tokio::process::{Child, ChildStdin};
 use tokio::time::{Instant, timeout};
 
 use super::{OWN_MARK, Settings};
-use crate::adapter::{FENCE_SOURCE_V6, fence_source};
-use crate::system::tools::{run_ip, run_tool, tool_command};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How deep in the hierarchy a unit's control group can be admitted.

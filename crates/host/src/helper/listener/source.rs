@@ -3,12 +3,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use aegis_updates_host_database::adapter::{FENCE_SOURCE, fence_source};
+use aegis_updates_host_os::process::tcp::{self, StateFlags};
+use aegis_updates_host_os::storage::files::run_blocking;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
-
-use crate::adapter::{FENCE_SOURCE, fence_source};
-use crate::process::tcp::{self, StateFlags};
-use crate::storage::files::run_blocking;
 
 /// The kernel completes a local handshake without the database's help.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

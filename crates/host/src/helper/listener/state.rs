@@ -1,6 +1,6 @@
 //! Puts a mode into effect: the rules, the queue, and the flags that the daemon reads.
 
-use aegis_updates_core::data::fence::Mode;
+use aegis_updates_node::data::fence::Mode;
 use anyhow::Result;
 use tokio::task::block_in_place;
 

@@ -6,6 +6,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
+use aegis_updates_host_database::adapter::aegis::count::next_forwarded_for;
+use aegis_updates_host_database::adapter::fence_source;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode, header};
 use hyper::client::conn::http1;
@@ -16,8 +18,6 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 use super::{OWN_MARK, Settings};
-use crate::adapter::aegis::count::next_forwarded_for;
-use crate::adapter::fence_source;
 
 pub(crate) const QUERY_PATH: &str = "/api/v1/query";
 /// Tells the Aegis database not to replicate the statement again.

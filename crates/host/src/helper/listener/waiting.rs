@@ -8,7 +8,9 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use aegis_updates_core::data::fence::{CLIENT_WAIT, Mode};
+use aegis_updates_host_os::process::tcp;
+use aegis_updates_model::data::fence::CLIENT_WAIT;
+use aegis_updates_node::data::fence::Mode;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::http::{Request, Response};
 use futures_util::StreamExt;
@@ -18,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::Listener;
-use crate::process::tcp;
 
 const REQUESTS_MAX: u64 = 1024;
 /// How long a write waits for a database that has crashed. No restart is known to make progress then.

@@ -1,20 +1,22 @@
 //! Keeps the evaluation of an ecosystem file with which later ones are compared.
 
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::settings::{Edit, FileEdit};
+use aegis_updates_host_managers::Declared;
+use aegis_updates_host_managers::service::pm2::ecosystem::{
+    BASELINE_FILE, Evaluation, EvaluationError,
+};
+use aegis_updates_host_managers::service::pm2::edits::Comparison;
+use aegis_updates_host_managers::service::pm2::{Recreation, StoredApp};
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::settings::{Edit, FileEdit};
 
 use super::messages::Note;
 use super::next::Source;
 use crate::helper::Job;
-use crate::process::Declared;
-use crate::process::launch::Launch;
-use crate::process::pm2::ecosystem::{BASELINE_FILE, Evaluation, EvaluationError};
-use crate::process::pm2::edits::Comparison;
-use crate::process::pm2::{Recreation, StoredApp};
 use crate::protection::Protector;
 use crate::protection::launcher::Helper;
-use crate::storage::files::run_blocking;
-use crate::storage::json_file;
 
 pub(super) async fn find_edit(
     stored: &StoredApp,
@@ -106,10 +108,10 @@ impl Protector {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;
     use serde_json::{from_value, json};
 
     use super::*;
-    use crate::process::pm2::ecosystem::EcosystemFile;
 
     #[test]
     fn damaged_baseline_is_an_error_until_it_is_deleted() {

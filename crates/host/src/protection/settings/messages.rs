@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::host_machine::{Failure, FailureKind};
+use aegis_updates_host_managers::service::pm2::Recreation;
+use aegis_updates_host_managers::{self as managers, Hidden};
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::host_machine::{Failure, FailureKind};
 
 use super::next::{NextStart, Source};
-use crate::process::pm2::Recreation;
-use crate::process::{self, Hidden};
-use crate::storage::files;
-use crate::system::shell::shell_quote;
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
 
@@ -85,7 +85,7 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     NotEvaluated(Note),
     #[error("cannot read the settings of the next start: {0}")]
-    Manager(#[from] process::Error),
+    Manager(#[from] managers::Error),
     #[error("cannot save the new settings: {0}")]
     NotSaved(Unknown),
     #[error("cannot check the settings of the next start: {0}")]

@@ -3,7 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::settings::{Edit, Settings, mask_values};
+use aegis_updates_host_managers::service::pm2::ecosystem::Evaluation;
+use aegis_updates_host_managers::service::pm2::{App, StoredApp};
+use aegis_updates_host_managers::{Declared, Error, Hidden, ProcessManager, UnitStart};
+use aegis_updates_host_os::installation::install::resolve;
+use aegis_updates_host_os::process::command_line::{CommandLine, DEFAULT_PORT};
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_model::settings::{Edit, Settings, mask_values};
 use serde::{Deserialize, Serialize};
 
 use super::ecosystem;
@@ -11,12 +17,6 @@ use super::messages::{Note, Refusal};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::new_directory::NewDirectory;
-use crate::installation::install::resolve;
-use crate::process::command_line::{CommandLine, DEFAULT_PORT};
-use crate::process::launch::Launch;
-use crate::process::pm2::ecosystem::Evaluation;
-use crate::process::pm2::{App, StoredApp};
-use crate::process::{Declared, Error, Hidden, ProcessManager, UnitStart};
 use crate::protection::launcher::Helper;
 
 /// The next start, and how it differs from the current one.

@@ -1,16 +1,16 @@
 //! Gives PM2 an edit, or takes it back, around a restart. `EditPhase` makes the decisions.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::edit_phase::{Direction, EditPhase, Moment};
-use aegis_updates_core::host_machine::{Failure, Work};
-use aegis_updates_core::settings::Edit;
+use aegis_updates_host_managers::ServiceChange;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::settings::Edit;
+use aegis_updates_node::edit_phase::{Direction, EditPhase, Moment};
+use aegis_updates_node::host_machine::{Failure, Work};
 
 use super::ecosystem::set_baseline;
 use super::messages::Refusal;
 use super::{Source, Staged};
 use crate::helper::Job;
-use crate::process::ServiceChange;
 use crate::protection::Protector;
 use crate::protection::session::Session;
 

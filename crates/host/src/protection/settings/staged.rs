@@ -1,8 +1,8 @@
 //! The stored record of the settings with which the newest plan starts the database.
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::edit_phase::EditPhase;
-use aegis_updates_core::settings::Edit;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::settings::Edit;
+use aegis_updates_node::edit_phase::EditPhase;
 use serde::{Deserialize, Serialize};
 
 use super::next::{NextStart, Source};

@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::data::host::DataHost as _;
-use aegis_updates_core::fleet::intent::{Goal, Intent};
-use aegis_updates_core::host_machine::DataTask;
+use aegis_updates_host_managers::{Declared, Hidden};
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::fleet::intent::{Goal, Intent};
+use aegis_updates_node::data::host::DataHost as _;
 
 use super::messages::{Note, Refusal};
 use super::next::{NextStart, Source};
 use super::staged::Staged;
-use crate::process::launch::Launch;
-use crate::process::{Declared, Hidden};
 use crate::protection::Protector;
 use crate::protection::session::Session;
-use crate::storage::files::run_blocking;
 
 /// What determines how a plan treats the next settings.
 #[derive(Clone, Copy)]

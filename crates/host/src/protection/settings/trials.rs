@@ -1,14 +1,19 @@
 //! Chooses the settings of each binary in a trial, and runs the trials that only an edit needs.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::host::DataHost as _;
-use aegis_updates_core::data::layout::Storage;
-use aegis_updates_core::data::reasons::{Action, Objection};
-use aegis_updates_core::data::trial::{Files, Trial, TrialOutcome};
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::edit_phase::{Direction, EditPhase};
-use aegis_updates_core::host_machine::{DataTask, Failure};
-use aegis_updates_core::settings::Edit;
+use aegis_updates_host_managers::Declared;
+use aegis_updates_host_os::process::command_line::with_data_dir;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::layout::Storage;
+use aegis_updates_model::data::reasons::{Action, Objection};
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::settings::Edit;
+use aegis_updates_node::data::host::DataHost as _;
+use aegis_updates_node::edit_phase::{Direction, EditPhase};
+use aegis_updates_node::host_machine::Failure;
 
 use super::messages::Note;
 use super::next::is_same_directory;
@@ -17,11 +22,7 @@ use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::sandbox::EMPTY_DATA_DIR;
 use crate::helper::trial::Step;
-use crate::process::Declared;
-use crate::process::command_line::with_data_dir;
-use crate::process::launch::Launch;
 use crate::protection::session::Session;
-use crate::storage::files::run_blocking;
 
 impl Session<'_> {
     /// Returns the settings of `binary` in a trial: those of its next start for the task's target,

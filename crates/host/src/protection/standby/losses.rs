@@ -12,19 +12,19 @@
 //!
 //! Each pass of `watch_replication` saves whatever is still unsaved.
 
-use aegis_updates_core::data::outage::Outage;
-use aegis_updates_core::data::replication::{Note, Receivers, Report, Sample};
-use aegis_updates_core::data::status::LostData;
-use aegis_updates_core::data::unknown::Unknown;
-use aegis_updates_core::host_machine::HealthProbe;
+use aegis_updates_host_os::process::tcp::{self, StateFlags};
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::outage::Outage;
+use aegis_updates_node::data::replication::{Note, Receivers, Report, Sample};
+use aegis_updates_node::host_machine::HealthProbe;
 
 use super::record::RecordGuard;
 use crate::helper::listener::Settings;
-use crate::process::tcp::{self, StateFlags};
 use crate::protection::Protector;
-use crate::storage::files::run_blocking;
-use crate::system::boot_clock;
-use crate::system::wall_clock::unix_ms;
 
 const NOTES_MAX: usize = 16;
 

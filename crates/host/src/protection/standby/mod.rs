@@ -39,11 +39,11 @@ mod released_files;
 
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::data::host::DataHost;
-use aegis_updates_core::data::replication::{ActivePlan, RowGaps};
-use aegis_updates_core::data::status::LostData;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::host::DataHost;
+use aegis_updates_node::data::replication::{ActivePlan, RowGaps};
 use tokio::time::{Instant, sleep};
 
 pub(super) use self::record::Cache;

@@ -1,17 +1,17 @@
 //! Withdraws the possible loss of an outage that turns out to be no gap in a plan's protection.
 //! `data::outage` in the core decides.
 
-use aegis_updates_core::data::outage::{Outage, SharedReboot};
-use aegis_updates_core::data::replication::Note;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_node::data::outage::{Outage, SharedReboot};
+use aegis_updates_node::data::replication::Note;
 
 use super::record::RecordGuard;
-use crate::process::identity::ProcessIdentity;
-use crate::process::proc;
 use crate::protection::carry::run_of;
 use crate::protection::peers::resolve_one;
 use crate::protection::sources::is_local;
-use crate::storage::files::run_blocking;
-use crate::system::wall_clock::unix_ms;
 
 /// How long after a reboot the report waits for the database and the cluster's state.
 const SETTLE_MS: u64 = 15_000;

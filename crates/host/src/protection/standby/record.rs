@@ -11,19 +11,19 @@
 
 use std::ops::{Deref, DerefMut};
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::data::outage::Outage;
-use aegis_updates_core::data::replication::{Note, Report, Watch};
-use aegis_updates_core::data::status::LostData;
-use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_host_os::storage::files::{self, run_blocking};
+use aegis_updates_host_os::storage::json_file;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::outage::Outage;
+use aegis_updates_node::data::replication::{Note, Report, Watch};
 use serde::{Deserialize, Serialize};
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use crate::protection::Protector;
 use crate::protection::state::{Coverage, State};
-use crate::storage::files::{self, run_blocking};
-use crate::storage::json_file;
 
 const FILE: &str = "standby.json";
 

@@ -1,9 +1,10 @@
 //! Loads the data checks' files of a released build. Only this module sees all three types.
 
+use aegis_updates_host_os::storage::released_files::assert_kept;
+
 use super::record::Record;
 use crate::protection::carried::Carried;
 use crate::protection::state::State;
-use crate::released_files::assert_kept;
 
 #[test]
 fn files_of_the_data_checks_keep_every_field() {

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::wall_clock;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::wall_clock;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use tokio::time::Instant;
 
 use super::{SampleStore, samples_for_term};

@@ -14,16 +14,16 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_api::member::HostView;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, RECONNECT_GRACE};
-use aegis_updates_core::base::shared::sorted_lookup;
-use aegis_updates_core::base::version;
-use aegis_updates_core::fleet::ca_rotation::Step;
-use aegis_updates_core::fleet::disk::DiskFault;
-use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, RECONNECT_GRACE};
+use aegis_updates_model::base::shared::sorted_lookup;
+use aegis_updates_model::base::version;
+use aegis_updates_model::fleet::ca_rotation::Step;
+use aegis_updates_model::fleet::disk::DiskFault;
+use aegis_updates_model::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
 use aegis_updates_raft::view::{ConsensusView, Replication, Role};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -362,7 +362,7 @@ pub fn caught_up(replication: &Replication, last_log: Option<u64>) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::base::ids::Generation;
+    use aegis_updates_model::base::ids::Generation;
 
     use super::*;
 
@@ -427,7 +427,8 @@ mod tests {
     #[test]
     fn reused_view_keeps_no_stale_data() {
         let (evidence, start) = (SampleStore::default(), Instant::now());
-        let state = aegis_updates_core::state_machine::test_log::TestCluster::with_nodes(3).state;
+        let state =
+            aegis_updates_cluster::state_machine::test_log::TestCluster::with_nodes(3).state;
         let first = state.nodes.keys().next().unwrap().clone();
         let mut hosts = BTreeMap::from([("gone".parse().unwrap(), Host::default())]);
         let mut health_at = |term, ms| {
@@ -445,7 +446,7 @@ mod tests {
 
     #[test]
     fn new_member_is_unreachable_only_since_it_joined() {
-        use aegis_updates_core::state_machine::test_log::{TestCluster, name};
+        use aegis_updates_cluster::state_machine::test_log::{TestCluster, name};
         let (evidence, start) = (SampleStore::default(), Instant::now());
         let mut cluster = TestCluster::with_nodes(3);
         cluster.node(1).sequence = 1;
@@ -502,7 +503,7 @@ mod tests {
             let leaderless = Sample {
                 has_response,
                 digest: "0".repeat(64).parse().ok(),
-                replication: Some(aegis_updates_core::fleet::view::Replication {
+                replication: Some(aegis_updates_model::fleet::view::Replication {
                     is_leader: false,
                     caught_up: Err("no leader".to_owned()),
                     group: Box::default(),

@@ -4,9 +4,9 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::base::version::Supported;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::base::version::Supported;
 use tokio::time::Instant;
 
 use super::{HostRecord, SampleStore};

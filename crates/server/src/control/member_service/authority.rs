@@ -13,15 +13,15 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::base::address::host_of;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::fleet::ca_rotation::{CaRotation, Phase, Step};
-use aegis_updates_core::state_machine::commands::{Command, StartCaRotation};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_host::storage::files::run_blocking;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_cluster::state_machine::commands::{Command, StartCaRotation};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::address::host_of;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::fleet::ca_rotation::{CaRotation, Phase, Step};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store;
 use anyhow::{Context as _, bail};

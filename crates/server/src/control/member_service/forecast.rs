@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
 use aegis_updates_api::preview::deduct_skipped_waits;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::forecast::{Forecast, STRANDED_WRITES};
-use aegis_updates_core::plans::spec::{Kind, Spec};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::forecast::{Forecast, STRANDED_WRITES};
+use aegis_updates_model::plans::spec::{Kind, Spec};
 use futures_util::future::join_all;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};

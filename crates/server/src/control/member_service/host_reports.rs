@@ -5,17 +5,17 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::QUORUM_ACK_AGE_MAX;
-use aegis_updates_core::base::version;
-use aegis_updates_core::decision;
-use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::fleet::observation::Observation;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_cluster::decision;
+use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::QUORUM_ACK_AGE_MAX;
+use aegis_updates_model::base::version;
+use aegis_updates_model::fleet::intent::PermitKind;
+use aegis_updates_model::fleet::observation::Observation;
+use aegis_updates_model::fleet::view::Sample;
 use tokio::time::{Instant, sleep};
 
 use super::MemberService;

@@ -7,13 +7,13 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::base::address::host_of;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::version;
-use aegis_updates_core::state_machine::commands::{Command, JoinCluster};
-use aegis_updates_core::state_machine::refusal::{Refusal, UnsupportedMember};
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::commands::{Command, JoinCluster};
+use aegis_updates_cluster::state_machine::refusal::{Refusal, UnsupportedMember};
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::base::address::host_of;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::version;
 use aegis_updates_raft::network::{JOIN, PeerIdentity};
 use aegis_updates_raft::{pki, store};
 

@@ -12,16 +12,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::quorum_math::{majority, voter_target};
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::state_machine::commands::cluster::open_membership;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::cluster::open_membership;
+use aegis_updates_cluster::state_machine::commands::{
     Change, CloseMembership, Command, OpenMembership,
 };
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::quorum_math::{majority, voter_target};
+use aegis_updates_model::fleet::node::Node;
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::member::{MembershipError, TransferError};
 use aegis_updates_raft::view::ConsensusView;

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_api::preview::predict;
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::fleet::view::{ClusterView, Host, Liveness};
 use tokio::time::sleep;
 
 use super::MemberService;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::state_machine::commands::{Apply, Command};
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::commands::{Apply, Command};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::MemberId;
 use tokio::time::Instant;
 
 use super::MemberService;

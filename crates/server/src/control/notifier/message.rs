@@ -1,17 +1,17 @@
 //! Builds the notification for a journal record, and its Slack and Alertmanager forms.
 
 use aegis_updates_api::timestamp::rfc3339;
-use aegis_updates_core::advice::wait_reasons::describe_plan;
-use aegis_updates_core::base::address::redact_urls;
-use aegis_updates_core::base::duration::format_duration;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::messages::{detail_suffix, status_verb};
-use aegis_updates_core::journal::record::{Record, actor_name};
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::plans::spec::Kind;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::advice::wait_reasons::describe_plan;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::messages::{detail_suffix, status_verb};
+use aegis_updates_cluster::journal::record::{Record, actor_name};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::address::redact_urls;
+use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::spec::Kind;
 use serde::Serialize;
 use serde_json::{Value, json};
 

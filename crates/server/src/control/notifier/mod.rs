@@ -15,11 +15,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_api::member::Order;
-use aegis_updates_core::advice::wait_reasons::{Wait, WaitKind};
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::state_machine::commands::RecordNotified;
-use aegis_updates_host::binary::FetchConfig;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_cluster::state_machine::commands::RecordNotified;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_model::base::version::Cluster;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;

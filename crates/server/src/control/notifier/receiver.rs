@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host::binary::FetchConfig;
-use aegis_updates_host::process::subprocess;
-use aegis_updates_host::storage::files;
+use aegis_updates_host_os::process::subprocess;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_release::binary::FetchConfig;
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 

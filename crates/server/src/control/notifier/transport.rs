@@ -3,7 +3,7 @@
 //! The proxy is configured for downloads. It may be the only route to an external receiver, and
 //! may refuse an internal one, and a URL does not show which kind it names.
 
-use aegis_updates_host::binary::FetchConfig;
+use aegis_updates_host_release::binary::FetchConfig;
 use aegis_updates_http_client::{builder, root_cause};
 use reqwest::{ClientBuilder, StatusCode};
 use url::Url;

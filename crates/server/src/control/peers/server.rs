@@ -7,8 +7,8 @@ use std::future::Future;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::BACKUP_SIZE_MAX;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::BACKUP_SIZE_MAX;
 use aegis_updates_raft::network::{Body, Handler, JOIN, PeerIdentity};
 use futures_util::FutureExt as _;
 use http::{Request, Response, StatusCode};

@@ -8,18 +8,18 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_api::member::{HostView, Preview, PreviewNode};
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::advice::wait_reasons::Wait;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::{msgpack, version};
-use aegis_updates_core::fleet::ca_rotation::Step;
-use aegis_updates_core::fleet::intent::Permit;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::plans::spec::Spec;
-use aegis_updates_core::state_machine::commands::{Command, JoinCluster};
-use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_core::state_machine::submission::RequestKey;
+use aegis_updates_cluster::advice::wait_reasons::Wait;
+use aegis_updates_cluster::state_machine::commands::{Command, JoinCluster};
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::submission::RequestKey;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::{msgpack, version};
+use aegis_updates_model::fleet::ca_rotation::Step;
+use aegis_updates_model::fleet::intent::Permit;
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::plans::spec::Spec;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 

@@ -5,7 +5,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use aegis_updates_host::process::detect::DetectedManager;
+use aegis_updates_host_managers::service::detect::DetectedManager;
 
 use super::discovery::RunningDatabase;
 

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use aegis_updates_core::base::format::Versioned;
-use aegis_updates_host::process::pm2::App;
-use aegis_updates_host::process::pm2::ecosystem::{self, EcosystemFile};
+use aegis_updates_host_managers::service::pm2::App;
+use aegis_updates_host_managers::service::pm2::ecosystem::{self, EcosystemFile};
+use aegis_updates_model::base::format::Versioned;
 
 use super::discovery::RunningDatabase;
 

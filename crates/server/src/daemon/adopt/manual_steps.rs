@@ -3,11 +3,11 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_host::process::pm2_shell_command;
-use aegis_updates_host::process::systemd::{self, drop_in_command};
-use aegis_updates_host::storage::files;
-use aegis_updates_host::system::shell::shell_quote;
+use aegis_updates_host_managers::pm2_shell_command;
+use aegis_updates_host_managers::service::detect::DetectedManager;
+use aegis_updates_host_managers::service::systemd::{self, drop_in_command};
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::shell::shell_quote;
 
 use super::discovery::RunningDatabase;
 
@@ -154,7 +154,7 @@ fn with_secrets(database: &RunningDatabase, restart: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host::process::launch::Launch;
+    use aegis_updates_host_os::process::launch::Launch;
 
     use super::super::profile::Profile;
     use super::*;

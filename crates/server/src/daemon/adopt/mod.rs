@@ -24,14 +24,15 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::adapter::aegis::Credentials;
-use aegis_updates_host::installation::install::Install;
-use aegis_updates_host::process::command_line::CommandLine;
-use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_host::process::launch::Launch;
-use aegis_updates_host::process::{proc, systemd};
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::files::io_context;
+use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_managers::service::detect::DetectedManager;
+use aegis_updates_host_managers::service::systemd;
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::files::io_context;
 use anyhow::{anyhow, bail};
 use toml::{Table, Value};
 

@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_host::process::command_line::CommandLine;
-use aegis_updates_host::storage::files;
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_model::base::ids::NodeName;
 use anyhow::bail;
 
 use super::AdoptOptions;

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host::binary::install::private_copy;
-use aegis_updates_host::binary::install::running::copy_running_binary;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::process::detect::DetectedManager;
-use aegis_updates_host::process::proc::executes;
-use aegis_updates_host::storage::files;
+use aegis_updates_host_managers::service::detect::DetectedManager;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::process::proc::executes;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_release::binary::install::private_copy;
+use aegis_updates_host_release::binary::install::running::copy_running_binary;
 use anyhow::anyhow;
 
 use crate::config::Config;

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
-use aegis_updates_core::base::address::host_of;
-use aegis_updates_host::process::command_line::CommandLine;
-use aegis_updates_host::process::proc;
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_model::base::address::host_of;
 use anyhow::{anyhow, bail};
 use serde::Deserialize;
 

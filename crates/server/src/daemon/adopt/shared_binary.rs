@@ -6,9 +6,10 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::process::{proc, relocation};
-use aegis_updates_host::storage::files::{self, io_context};
-use aegis_updates_host::storage::guarded;
+use aegis_updates_host_managers::service::relocation;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::storage::guarded;
 use anyhow::bail;
 use toml_edit::{DocumentMut, value};
 

@@ -9,13 +9,13 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
-use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::agent::ledger_file;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::storage::digests::DigestCache;
-use aegis_updates_host::storage::files::io_context;
-use aegis_updates_host::storage::{files, json_file};
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_raft::store::inspect;
 use serde_json::Value;
 

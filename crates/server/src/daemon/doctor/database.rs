@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use aegis_updates_host::adapter;
-use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
-use aegis_updates_host::process::{pm2_shell_command, subprocess};
-use aegis_updates_host::system::shell::shell_quote;
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_managers::pm2_shell_command;
+use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
+use aegis_updates_host_os::process::subprocess;
+use aegis_updates_host_os::system::shell::shell_quote;
 
 use crate::config::Config;
 use crate::config::database::Manager;

@@ -3,13 +3,13 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use aegis_updates_host::binary::archive::release_dirs;
-use aegis_updates_host::binary::require_writable;
-use aegis_updates_host::installation::install::Install;
-use aegis_updates_host::process::proc;
-use aegis_updates_host::process::systemd::unit_of;
-use aegis_updates_host::storage::files;
-use aegis_updates_host::storage::space::free_space;
+use aegis_updates_host_managers::service::systemd::unit_of;
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::space::free_space;
+use aegis_updates_host_release::binary::archive::release_dirs;
+use aegis_updates_host_release::binary::require_writable;
 use rustix::fs::StatVfsMountFlags;
 
 use crate::config::check::host_is_local;

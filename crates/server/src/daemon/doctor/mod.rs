@@ -15,17 +15,16 @@ use std::time::Duration;
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::releases::Releases;
-use aegis_updates_core::advice::wait_reasons::WaitKind;
-use aegis_updates_core::base::address::host_and_port;
-use aegis_updates_core::plans::origins::unrestricted_warning;
-use aegis_updates_host::adapter;
+use aegis_updates_cluster::advice::wait_reasons::WaitKind;
 use aegis_updates_host::availability::checks::CheckFailure;
-use aegis_updates_host::installation::marker;
-use aegis_updates_host::process::proc;
-use aegis_updates_host::storage::files;
-use futures_util::future::{BoxFuture, join_all};
-
 use aegis_updates_host::protection::secret_names;
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_model::base::address::host_and_port;
+use aegis_updates_model::plans::origins::unrestricted_warning;
+use futures_util::future::{BoxFuture, join_all};
 
 use self::database::{
     check_kill_timeout, check_manager_supported, check_probes, check_process_manager,

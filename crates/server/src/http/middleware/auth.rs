@@ -1,12 +1,12 @@
 //! Authenticates a request by its bearer token, its session cookie or its use of the control
 //! socket. Roles are checked in `router`.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::access::secret::Secret;
-use aegis_updates_core::access::token::{Permission, Token};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::limits::ADMIN_UNDO_WINDOW;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::access::secret::Secret;
+use aegis_updates_model::access::token::{Permission, Token};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::limits::ADMIN_UNDO_WINDOW;
 use axum::http::{HeaderMap, header};
 use subtle::ConstantTimeEq as _;
 

@@ -4,8 +4,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::access::principal::Principal;
 use tokio::time::{Instant, sleep};
 
 use crate::control::service::Unavailable;

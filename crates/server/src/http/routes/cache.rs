@@ -6,8 +6,8 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue};
-use aegis_updates_core::base::limits::CACHE_KEY_LENGTH_MAX;
-use aegis_updates_core::state_machine::commands::InvalidateCache;
+use aegis_updates_cluster::state_machine::commands::InvalidateCache;
+use aegis_updates_model::base::limits::CACHE_KEY_LENGTH_MAX;
 
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;

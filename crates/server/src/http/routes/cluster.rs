@@ -8,14 +8,13 @@ use aegis_updates_api::cluster::{
     Cluster, Finalize, Finalized, ReplaceCa, SettingsRequest, StateDigest, TransferLeaderRequest,
 };
 use aegis_updates_api::summary::{Summary, SummaryInputs};
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::advice::daemon_unit::name_shared_instances;
-use aegis_updates_core::advice::restores;
-use aegis_updates_core::advice::wait_reasons;
-use aegis_updates_core::advice::wait_reasons::REPLACING_CA;
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::state_machine::commands::{ChangeSettings, RaiseVersion};
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::advice::daemon_unit::name_shared_instances;
+use aegis_updates_cluster::advice::wait_reasons::REPLACING_CA;
+use aegis_updates_cluster::advice::{restores, wait_reasons};
+use aegis_updates_cluster::state_machine::commands::{ChangeSettings, RaiseVersion};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;

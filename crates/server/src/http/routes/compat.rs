@@ -10,10 +10,10 @@ use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{NodeVersion, Versions};
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Execute, PlanRef, PlanWriteResponse};
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{ExecutePlan, UpdateMetadata};
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::commands::{ExecutePlan, UpdateMetadata};
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::plan::Status;
 use tokio::time::{Instant, timeout_at};
 
 use super::execute_response::ExecuteResponse;

@@ -3,15 +3,14 @@
 use aegis_updates_api::plans as api;
 use aegis_updates_api::plans::{CreatePlan, Edit, PlanWriteResponse, Revisions};
 use aegis_updates_api::timestamp::rfc3339;
-use aegis_updates_core::plans::balancer_waits;
-use aegis_updates_core::plans::origins::{archive_digest, with_archive_digest};
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::plans::spec;
-use aegis_updates_core::plans::spec::{Release, Spec};
-use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
-use aegis_updates_core::state_machine::commands::{EditPlan, UpdateMetadata};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::validation::check_url;
+use aegis_updates_cluster::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_cluster::state_machine::commands::{EditPlan, UpdateMetadata};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::validation::check_url;
+use aegis_updates_model::plans::origins::{archive_digest, with_archive_digest};
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::spec::{Release, Spec};
+use aegis_updates_model::plans::{balancer_waits, spec};
 
 use super::compat::read_back_plan;
 use super::resolve_release;

@@ -5,10 +5,10 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::token::{Permission, Token};
-use aegis_updates_core::state_machine::commands;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::token::{Permission, Token};
 
 use crate::http::call::Call;
 use crate::http::error::Problem;

@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use aegis_updates_api::journal::{Event, JournalCursor};
 use aegis_updates_api::member::{Consistency, Order};
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::family::Family;
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::family::Family;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::plan::Plan;
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, HeaderValue, Response, header};
 use futures_util::stream;

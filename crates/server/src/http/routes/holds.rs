@@ -4,10 +4,10 @@
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{ActiveHold, HoldRequest, Holds, ReleaseHoldRequest};
 use aegis_updates_api::timestamp::rfc3339;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::journal::record::actor_name;
-use aegis_updates_core::state_machine::commands::{HoldRolls, ReleaseHold};
-use aegis_updates_core::state_machine::hold_gates;
+use aegis_updates_cluster::journal::record::actor_name;
+use aegis_updates_cluster::state_machine::commands::{HoldRolls, ReleaseHold};
+use aegis_updates_cluster::state_machine::hold_gates;
+use aegis_updates_model::base::duration::Millis;
 
 use crate::http::call::{Call, check_duration_range, duration, truncate_input};
 use crate::http::error::Problem;

@@ -7,12 +7,12 @@ use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal};
 use aegis_updates_api::member::{Consistency, Order};
 use aegis_updates_api::timestamp::Moment;
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::family::Family;
-use aegis_updates_core::journal::record::{Record, actor_matches};
-use aegis_updates_core::state_machine::commands;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::family::Family;
+use aegis_updates_cluster::journal::record::{Record, actor_matches};
+use aegis_updates_cluster::state_machine::commands;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
 use clap::ValueEnum as _;
 
 use crate::http::call::{Call, truncate_input};
@@ -216,7 +216,7 @@ impl JournalFilter {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::plans::spec::Kind;
+    use aegis_updates_model::plans::spec::Kind;
 
     use super::*;
 
@@ -235,7 +235,7 @@ mod tests {
                 kind: Some(Kind::Rollback),
                 version: None,
             },
-            chain: aegis_updates_core::base::digest::Digest::of(b""),
+            chain: aegis_updates_model::base::digest::Digest::of(b""),
             stored_fact: None,
         };
         indexes.map(record).map(Arc::new).collect()

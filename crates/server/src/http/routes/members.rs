@@ -2,9 +2,9 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{Member, MemberAddressRequest, Members, ReplaceMemberRequest};
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::state_machine::commands::{Apply as _, InheritNode};
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::commands::{Apply as _, InheritNode};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_model::base::ids::NodeName;
 
 use crate::control::service::MembershipAction;
 use crate::http::call::{Call, node_name};

@@ -10,13 +10,13 @@ use aegis_updates_api::nodes::{
     DataCopies, DataCopy, DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot, Undrain,
 };
 use aegis_updates_api::plans::PlanWriteResponse;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::data::copy::CopyInfo;
-use aegis_updates_core::state_machine::commands;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands;
+use aegis_updates_cluster::state_machine::commands::{
     AcknowledgeLoss, ArmNode, ClearDrift, MarkNodeDown, MarkNodeUp, UndrainNode,
 };
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::data::copy::CopyInfo;
 
 use super::compat::read_back_plan;
 use super::plan_request::DRAIN_MAX;

@@ -9,14 +9,14 @@ use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{
     Approvals, Approve, PlanWriteResponse, Restorable, Resume, RollBack,
 };
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::plans::approval::statement;
-use aegis_updates_core::state_machine::commands::plan::restore_backups;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::plan::restore_backups;
+use aegis_updates_cluster::state_machine::commands::{
     ApprovePlan, CancelPlan, Command, OverrideGate, PausePlan, RestoreBackups, ResumePlan,
     RetryNode, RollBackPlan, SkipNode,
 };
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::approval::statement;
 
 use super::compat::read_back_plan;
 use crate::http::call::{Call, parse_node_names, truncate_input};

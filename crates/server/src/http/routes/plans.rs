@@ -8,16 +8,16 @@ use aegis_updates_api::plans::{
     CreatePlan, DryRunOutcome, DryRunResponse, ExplainedWait, Explanation, PlanNodes, PlanResponse,
     Plans, Preview,
 };
-use aegis_updates_core::advice::daemon_unit::name_shared_instances;
-use aegis_updates_core::advice::wait_reasons::Wait;
-use aegis_updates_core::advice::{attention, wait_reasons};
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::dry_run;
-use aegis_updates_core::dry_run::Fault;
-use aegis_updates_core::plans::plan;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::rollback_preference;
-use aegis_updates_host::storage::files::run_blocking;
+use aegis_updates_cluster::advice::daemon_unit::name_shared_instances;
+use aegis_updates_cluster::advice::wait_reasons::Wait;
+use aegis_updates_cluster::advice::{attention, wait_reasons};
+use aegis_updates_cluster::state_machine::rollback_preference;
+use aegis_updates_dry_run as dry_run;
+use aegis_updates_dry_run::Fault;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::plan;
+use aegis_updates_model::plans::plan::Status;
 
 use super::plan_request;
 use super::plan_request::ValidatedPlan;

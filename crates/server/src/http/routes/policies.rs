@@ -6,9 +6,9 @@ use aegis_updates_api::policies::{
     ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy,
 };
 use aegis_updates_api::releases::Activation;
-use aegis_updates_core::state_machine::approvals;
-use aegis_updates_core::state_machine::commands::{PublishPolicy, ScheduleRolls};
-use aegis_updates_core::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::approvals;
+use aegis_updates_cluster::state_machine::commands::{PublishPolicy, ScheduleRolls};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
 
 use super::releases;
 use super::resolve_release::release_version;

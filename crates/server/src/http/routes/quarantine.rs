@@ -3,11 +3,11 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::releases::{Quarantine, Quarantined};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::version;
-use aegis_updates_core::releases::repository::Metadata;
-use aegis_updates_core::state_machine::commands::{LiftQuarantine, QuarantineRelease};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::{LiftQuarantine, QuarantineRelease};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::version;
+use aegis_updates_model::releases::repository::Metadata;
 
 use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;

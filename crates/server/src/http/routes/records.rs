@@ -4,10 +4,10 @@
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::records::{Records, Restore, Row};
 use aegis_updates_api::timestamp::rfc3339;
-use aegis_updates_core::snapshots::{StateSnapshot, Status};
-use aegis_updates_core::state_machine::commands::RestoreState;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::{managed_state, persistence};
+use aegis_updates_cluster::snapshots::{StateSnapshot, Status};
+use aegis_updates_cluster::state_machine::commands::RestoreState;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::{managed_state, persistence};
 
 use crate::http::call::Call;
 use crate::http::error::Problem;

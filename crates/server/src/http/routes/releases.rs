@@ -11,18 +11,18 @@ use aegis_updates_api::releases::{
     ImportMetadata, Release, ReleaseResponse, Releases, Roots, TrustRepository, Upload,
 };
 use aegis_updates_api::timestamp::rfc3339;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::decision::automatic;
-use aegis_updates_core::plans::origins::archive_digest;
-use aegis_updates_core::policy::{Decision, Reason};
-use aegis_updates_core::releases::repository::{Metadata, Repository};
-use aegis_updates_core::state_machine::commands;
-use aegis_updates_core::state_machine::commands::UpdateMetadata;
-use aegis_updates_core::state_machine::commands::release::roll_newest;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_host::trust;
-use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_cluster::decision::automatic;
+use aegis_updates_cluster::policy::{Decision, Reason};
+use aegis_updates_cluster::state_machine::commands;
+use aegis_updates_cluster::state_machine::commands::UpdateMetadata;
+use aegis_updates_cluster::state_machine::commands::release::roll_newest;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_host_release::trust;
+use aegis_updates_host_release::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::origins::archive_digest;
+use aegis_updates_model::releases::repository::{Metadata, Repository};
 
 use super::resolve_release::release_version;
 use crate::control::service::MetadataSource;

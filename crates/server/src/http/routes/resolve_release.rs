@@ -10,22 +10,22 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::plans::CreatePlan;
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::address::redact_url;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::limits::URL_LENGTH_MAX;
-use aegis_updates_core::plans::origins::{archive_digest, with_archive_digest};
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::plans::progress::{Progress, Status};
-use aegis_updates_core::plans::spec::Release;
-use aegis_updates_core::plans::{source, version};
-use aegis_updates_core::releases::repository::{Metadata, Repository};
-use aegis_updates_core::state_machine::approvals;
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::validation::check_url;
-use aegis_updates_host::binary::inspect::InspectRequest;
+use aegis_updates_cluster::state_machine::approvals;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::validation::check_url;
 use aegis_updates_host::executor::peer_fetch::OFFSET_PAST_END;
-use aegis_updates_host::trust::VerifiedRepository;
+use aegis_updates_host_release::binary::inspect::InspectRequest;
+use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::address::redact_url;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::limits::URL_LENGTH_MAX;
+use aegis_updates_model::plans::origins::{archive_digest, with_archive_digest};
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::progress::{Progress, Status};
+use aegis_updates_model::plans::spec::Release;
+use aegis_updates_model::plans::{source, version};
+use aegis_updates_model::releases::repository::{Metadata, Repository};
 use semver::Version;
 
 use super::releases;

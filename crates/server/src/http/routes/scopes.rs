@@ -14,12 +14,11 @@ use aegis_updates_api::plans::{Approve, PlanWriteResponse};
 use aegis_updates_api::scopes::{
     Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes, SelectNodes,
 };
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::scopes;
-use aegis_updates_core::state_machine::commands;
-use aegis_updates_core::state_machine::commands::{DropScope, RollBackPlan};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::rollback_preference;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::{DropScope, RollBackPlan};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::{commands, rollback_preference};
+use aegis_updates_model::scopes;
 use futures_util::TryStreamExt as _;
 
 use super::export::pages;

@@ -6,8 +6,8 @@
 use std::sync::Mutex;
 
 use aegis_updates_api::{PREFIX, WriteOutcome, random};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::digest::Digest;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
 use tokio::time::Instant;

@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::snapshots::{ProposeSnapshot, Snapshot, Snapshots, StateSnapshotResponse};
-use aegis_updates_core::base::ids::SnapshotId;
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::state_machine::commands::AbortSnapshot;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_core::state_machine::{commands, managed_state, snapshots};
+use aegis_updates_cluster::state_machine::commands::AbortSnapshot;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::{commands, managed_state, snapshots};
+use aegis_updates_model::base::ids::SnapshotId;
+use aegis_updates_model::base::version::Cluster;
 
 use crate::control::service::WriteError;
 use crate::http::call::{Call, truncate_input};

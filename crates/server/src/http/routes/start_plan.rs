@@ -10,13 +10,13 @@ use aegis_updates_api::derive_request::{
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Drain, PlanWriteResponse};
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::base::text::format_names;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::{plan, spec};
-use aegis_updates_core::state_machine::commands::{CancelPlan, ExecutePlan};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::{CancelPlan, ExecutePlan};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::{plan, spec};
 
 use super::compat::{create_plan, read_back_plan};
 use super::plan_request;
@@ -177,6 +177,6 @@ fn is_repeated(call: &Call, state: &State) -> bool {
 
 /// Builds the error for an `event` that the plan's current status does not allow.
 fn wrong_status(plan: &plan::Plan, event: &str) -> Problem {
-    aegis_updates_core::state_machine::transitions::wrong_status(plan.id, &plan.status, event)
+    aegis_updates_cluster::state_machine::transitions::wrong_status(plan.id, &plan.status, event)
         .into()
 }

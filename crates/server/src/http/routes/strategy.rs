@@ -4,9 +4,9 @@
 //! Both arrive as raw JSON, so that shorthand and deprecated fields can be rewritten before they
 //! are deserialized.
 
-use aegis_updates_core::plans::deadlines::{Deadlines, InFlight};
-use aegis_updates_core::plans::max_unavailable::{AtOnce, Share};
-use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_model::plans::deadlines::{Deadlines, InFlight};
+use aegis_updates_model::plans::max_unavailable::{AtOnce, Share};
+use aegis_updates_model::plans::strategy::Strategy;
 use serde_json::{Map, Value, json};
 
 use crate::http::call::{Call, duration, malformed_body};

@@ -8,15 +8,15 @@ use aegis_updates_api::tokens::{
     CreateJoinToken, CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami,
 };
 use aegis_updates_api::{WriteOutcome, random};
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::secret::{JoinTicket, Secret};
-use aegis_updates_core::access::token::{Permission, REUSABLE_PREFIX};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::limits::{JOIN_TOKEN_TTL, TOKEN_TTL};
-use aegis_updates_core::state_machine::commands;
-use aegis_updates_core::state_machine::commands::{RevokeToken, RotateToken};
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::commands;
+use aegis_updates_cluster::state_machine::commands::{RevokeToken, RotateToken};
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::secret::{JoinTicket, Secret};
+use aegis_updates_model::access::token::{Permission, REUSABLE_PREFIX};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::limits::{JOIN_TOKEN_TTL, TOKEN_TTL};
 
 use crate::control::service::{MetadataSource, WriteError};
 use crate::http::call::{Call, duration, node_name, truncate_input};

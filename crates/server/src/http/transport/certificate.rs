@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::SystemTime;
 
-use aegis_updates_host::storage::files::read_pem;
+use aegis_updates_host_os::storage::files::read_pem;
 use aegis_updates_raft::pki;
 use anyhow::{Context as _, anyhow};
 use rustls::ServerConfig;

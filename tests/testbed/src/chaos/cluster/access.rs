@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::secret::Secret;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::state_machine::commands::CreateToken;
+use aegis_updates_cluster::state_machine::commands::CreateToken;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::secret::Secret;
+use aegis_updates_model::access::token::Permission;
 
 use super::{Cluster, Error, NodeName};
 

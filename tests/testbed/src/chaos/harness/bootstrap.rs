@@ -5,13 +5,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::version::Supported;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     Command, CreateToken, FormCluster, JoinCluster, Settings,
 };
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::version::Supported;
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};

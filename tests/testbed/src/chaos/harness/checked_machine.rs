@@ -12,15 +12,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{Generation, MemberId, NodeName};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::journal::record::Record;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::invariants::check;
-use aegis_updates_core::state_machine::persistence;
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_host::system::boot_clock::now_ms;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::state_machine::invariants::check;
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{Generation, MemberId, NodeName};
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
 };

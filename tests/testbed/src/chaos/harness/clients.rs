@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::plans::plan::{Direction, Plan, Status};
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::spec::Spec;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     CancelPlan, Command, ExecutePlan, PausePlan, ResumePlan, RetryNode, RollBackPlan, SkipNode,
 };
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::plans::plan::{Direction, Plan, Status};
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::spec::Spec;
 use aegis_updates_server::control::service::{StateService as _, WriteError};
 use tokio::sync::watch;
 use tokio::time::sleep;

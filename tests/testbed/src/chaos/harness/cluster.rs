@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::member_service::MemberService;
@@ -74,7 +74,7 @@ impl ChaosCluster {
         // Every model database starts on a healthy release, 1.0.0.
         let initial_digest = Digest::of(b"1.0.0");
         let release = Release {
-            binary: aegis_updates_core::plans::spec::Binary {
+            binary: aegis_updates_model::plans::spec::Binary {
                 version: "1.0.0".to_owned(),
                 digest: initial_digest,
             },
@@ -216,7 +216,7 @@ impl ChaosCluster {
         let fleet = self.fleet.clone();
         Arc::new(move |address| {
             let is_serving = fleet.with(|hosts| {
-                let now = aegis_updates_host::system::boot_clock::now_ms();
+                let now = aegis_updates_host_os::system::boot_clock::now_ms();
                 let mut tracked_hosts = hosts.all.iter();
                 tracked_hosts.any(|(name, tracked)| {
                     address == format!("http://{name}:1") && tracked.host.is_healthy(now)

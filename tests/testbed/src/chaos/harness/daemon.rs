@@ -8,13 +8,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_api::member::Identity;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::host_machine::Host;
 use aegis_updates_host::agent::driver::Driver;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::system::boot_clock::BootClock;
+use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_node::host_machine::Host;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy};
 use aegis_updates_raft::pki::{Authority, Credentials};

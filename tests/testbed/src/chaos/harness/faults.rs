@@ -9,10 +9,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::state_machine::commands::{Command, PausePlan};
-use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_host::system::boot_clock::now_ms;
+use aegis_updates_cluster::state_machine::commands::{Command, PausePlan};
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_server::control::service::MembershipService as _;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -200,7 +200,7 @@ impl FaultInjector {
         let new_leader = self.cluster.pick_member();
         // The command is never sent. It only provides an administrator's identity.
         let actor = admin_call(Command::PausePlan(PausePlan {
-            plan: aegis_updates_core::base::ids::PlanId(0),
+            plan: aegis_updates_model::base::ids::PlanId(0),
         }))
         .actor;
         let contact = self.cluster.pick_member();

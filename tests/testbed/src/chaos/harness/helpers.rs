@@ -3,12 +3,12 @@
 
 use std::time::Duration;
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::state_machine::commands::{Command, CreateToken};
-use aegis_updates_host::binary::fetch::upload::Upload;
+use aegis_updates_cluster::state_machine::commands::{Command, CreateToken};
+use aegis_updates_host_release::binary::fetch::upload::Upload;
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_raft::member::Timing;
 use aegis_updates_server::control::member_service::LocalHost;
 use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};

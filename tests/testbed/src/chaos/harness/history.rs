@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::PlanId;
 use tokio::time::Instant;
 
 use super::checks::durability::WriteOutcome;

@@ -1,9 +1,9 @@
 //! The writes with which a chaos test's simulated clients check durability and idempotency. Each
 //! creates an API token with a unique name, which is also its idempotency key.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::submission::RequestKey;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::submission::RequestKey;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_server::control::peers::wire::CommittedWrite;
 use aegis_updates_server::control::service::{WriteError, WriteRequest};
 

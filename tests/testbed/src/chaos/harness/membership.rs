@@ -4,12 +4,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::plan::{Direction, Plan};
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     CloseMembership, Command, ResumePlan, RollBackPlan, SkipNode,
 };
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::plan::{Direction, Plan};
 use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::service::{MembershipAction, MembershipService as _};
 use tokio::time::{Instant, sleep_until, timeout};

@@ -8,18 +8,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::view::Sample;
-use aegis_updates_core::host_machine::{
-    Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
-};
-use aegis_updates_host::adapter;
 use aegis_updates_host::agent::effects::HostEffects;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::storage::files;
-use aegis_updates_host::system::boot_clock::now_ms;
+use aegis_updates_host_database::adapter;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_node::host_machine::{
+    Effect, EffectOutput, Failure, FailureKind, HealthProbe, Ledger,
+};
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;

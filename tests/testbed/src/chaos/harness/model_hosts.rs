@@ -13,12 +13,12 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{Generation, NodeName};
-use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::host_machine::{Effect, Ledger, Process as Seen};
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::system::boot_clock::now_ms;
+use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{Generation, NodeName};
+use aegis_updates_model::fleet::observation::Database;
+use aegis_updates_node::host_machine::{Effect, Ledger, Process as Seen};
 
 use crate::rules::{at_most_once, max_unavailable, single_generation, verified_binaries};
 use crate::simulation::world::host::{Catalog, Host};

@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_raft::store::SystemClock;
 use tempfile::TempDir;
 use tokio::net::TcpListener;

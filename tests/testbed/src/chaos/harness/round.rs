@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{Command, ResumePlan};
-use aegis_updates_core::state_machine::persistence;
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::commands::{Command, ResumePlan};
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::service::{PlanningService as _, StateService as _, WriteError};
 use tokio::sync::watch;

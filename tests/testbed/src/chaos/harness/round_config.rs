@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::deadlines::Deadlines;
-use aegis_updates_core::plans::spec::{Binary, Release};
-use aegis_updates_core::plans::strategy::{
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_model::plans::spec::{Binary, Release};
+use aegis_updates_model::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Strategy,
 };
 

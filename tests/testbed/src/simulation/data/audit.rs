@@ -3,12 +3,12 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::copy::CopyKind;
-use aegis_updates_core::data::procedure::{self, Prepared};
-use aegis_updates_core::data::reading::{Amount, Loss};
-use aegis_updates_core::data::reasons::{Finding, Objection};
-use aegis_updates_core::host_machine::DataTask;
+use aegis_updates_model::data::OTHER_FILES;
+use aegis_updates_model::data::copy::CopyKind;
+use aegis_updates_model::data::reading::{Amount, Loss};
+use aegis_updates_model::data::reasons::{Finding, Objection};
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_node::data::procedure::{self, Prepared};
 
 use super::database::{CONVERTED_MODEL, OPAQUE_FILE, SERIES};
 use super::host::{Data, ModelHost, complete};

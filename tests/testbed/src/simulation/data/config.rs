@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::plans::strategy::{OnNodeFailure, OnQuorumLoss};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::plans::strategy::{OnNodeFailure, OnQuorumLoss};
 
 use super::database::{Conduct, FILES, Harm, STORED_MODELS};
 use super::other_files::{WIDGET_MODEL, WIDGETS, Widgets};

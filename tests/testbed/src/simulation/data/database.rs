@@ -5,9 +5,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::fingerprint::Fingerprint;
-use aegis_updates_core::data::reading::{Count, Reading};
+use aegis_updates_model::data::OTHER_FILES;
+use aegis_updates_model::data::fingerprint::Fingerprint;
+use aegis_updates_model::data::reading::{Count, Reading};
 
 use super::other_files::{LOG, LOGGED_MODEL, WIDGETS, Widgets, open};
 use crate::simulation::random::Random;

@@ -1,6 +1,8 @@
 //! The model of the listener. The product's `next_mode` chooses its mode.
 
-use aegis_updates_core::data::fence::{Cause, Facts, Fence, Mode, Order, Terms, next_mode};
+use aegis_updates_model::data::fence::Fence;
+use aegis_updates_model::data::shut_out::FenceCause;
+use aegis_updates_node::data::fence::{Facts, Mode, Order, Terms, next_mode};
 
 use super::host::Data;
 
@@ -31,7 +33,7 @@ pub struct Listener {
     pub has_stopped_database: bool,
     pub has_stepped_aside: bool,
     /// The result of the daemon's last review, and since when it applies.
-    pub cause: Option<(Cause, u64)>,
+    pub cause: Option<(FenceCause, u64)>,
     pub has_given_up: bool,
     fences: u64,
 }

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::other_files::{OtherFile, OtherFiles};
-use aegis_updates_core::data::reading::{Count, Reading};
+use aegis_updates_model::data::OTHER_FILES;
+use aegis_updates_model::data::other_files::{OtherFile, OtherFiles};
+use aegis_updates_model::data::reading::{Count, Reading};
 
 use super::config::DataConfig;
 use super::database::{Conduct, Directory, File, Rows};

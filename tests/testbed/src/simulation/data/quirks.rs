@@ -1,7 +1,7 @@
 //! Models what makes the counts of a healthy database differ from its files, or from earlier counts.
 //! None of it is a release's fault.
 
-use aegis_updates_core::data::reading::{Count, Reading};
+use aegis_updates_model::data::reading::{Count, Reading};
 
 use super::database::{CORRUPT, Directory, File, OPAQUE_FILE, Rows, SERIES, STORED_MODELS, Write};
 use super::host::{Data, ModelHost};

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::data::copy::{CopyId, CopyKind};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::copy::{CopyId, CopyKind};
 
 use super::database::{
     CONVERTED_MODEL, Conduct, Content, Directory, OPAQUE_FILE, Rows, STORED_MODELS, VAULT, Write,
@@ -276,7 +276,7 @@ impl Data {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_core::data::copy::CopyInfo;
+    use aegis_updates_model::data::copy::CopyInfo;
 
     use super::*;
 

@@ -8,9 +8,9 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::state_machine::commands::{Command, ReplaceAdmin};
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::commands::{Command, ReplaceAdmin};
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::plans::plan::Plan;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

@@ -5,10 +5,10 @@
 //! Route roles, logs and metrics are outside the layers that the simulation runs. The API and
 //! daemon tests cover them.
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::NodeName;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

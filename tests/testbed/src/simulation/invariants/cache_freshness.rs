@@ -8,8 +8,8 @@
 //! Each member is checked against the log entries that it has applied. A real read also waits for
 //! the newest entry, but that code is outside the layers that the simulation runs.
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::base::limits::CACHE_BARRIER_MAX;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::CACHE_BARRIER_MAX;
 
 use super::command_history::CommandHistory;
 

@@ -1,8 +1,8 @@
 //! Checks plans with `--canary`: only the canary nodes are updated until all of them are done and
 //! an operator has resumed the plan.
 
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::plans::progress::{Progress, Status};
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::progress::{Progress, Status};
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

@@ -6,8 +6,8 @@
 //! explicit failure, never by giving no result. Hooks never run during a rollback. A serving
 //! database whose hook failed is not stopped.
 
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::fleet::observation::IntentResult;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::observation::IntentResult;
 
 /// The outcome of one run of a host's checks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,9 +66,9 @@ pub fn check_stop(hook_failed: bool) -> Result<(), String> {
 
 #[test]
 fn catches_ignored_checks_and_hooks() {
-    use aegis_updates_core::base::failure::Class;
-    use aegis_updates_core::fleet::observation::Rejoin;
-    use aegis_updates_core::plans::progress::Step;
+    use aegis_updates_model::base::failure::Class;
+    use aegis_updates_model::fleet::observation::Rejoin;
+    use aegis_updates_model::plans::progress::Step;
 
     let rejoin = Rejoin::SelfCheck;
     let failed = IntentResult::Failed {

@@ -5,7 +5,7 @@
 //! In the simulation, traffic never depends on the daemons, so only tests with real daemons can
 //! check that killing them is harmless.
 
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_model::base::duration::Millis;
 
 /// Checks that a healthy database is drained or stopped only after it has been unready for `grace`.
 /// A load balancer keeps routing to it for that long.

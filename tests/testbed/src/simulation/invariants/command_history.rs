@@ -5,18 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
-use aegis_updates_core::fleet::intent::PermitKind;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::plans::spec::DrainExpiry;
-use aegis_updates_core::scopes::Scope;
-use aegis_updates_core::state_machine::commands::{Command, InvalidateCache};
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::{Command, InvalidateCache};
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::base64::Base64;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
+use aegis_updates_model::fleet::intent::PermitKind;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::spec::DrainExpiry;
+use aegis_updates_model::scopes::Scope;
 
 use super::canary_nodes;
 use super::previews::PreviewBasis;

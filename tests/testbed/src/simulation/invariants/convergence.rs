@@ -5,15 +5,15 @@
 //! The rollback of an unhealthy node must also never wait for a slot. `Gate::Slot` is the safety
 //! check that makes other nodes wait for one.
 
-use aegis_updates_core::advice::wait_reasons::Wait;
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::fleet::view::ClusterView;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::state_machine::commands::{Command, Purpose};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::advice::wait_reasons::Wait;
+use aegis_updates_cluster::state_machine::commands::{Command, Purpose};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::fleet::view::ClusterView;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::progress;
 
 use crate::simulation::oracle::Step;
 use crate::simulation::world::World;

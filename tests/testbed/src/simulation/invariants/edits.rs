@@ -7,7 +7,7 @@
 //! - A token whose secret a replaced administrator has seen is invalid.
 //! - Labels match the accepted commands.
 
-use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::commands::Command;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

@@ -3,13 +3,13 @@
 //! new binary. A node must also roll back to its rollback target, the binary that it ran before the
 //! plan.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::fleet::observation::{Notice, Observation, Report};
-use aegis_updates_core::host_machine::Ledger;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::fleet::observation::{Notice, Observation, Report};
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_node::host_machine::Ledger;
 
 use crate::rules::plan_outcome::check_plan_outcome;
 use crate::simulation::oracle::Step;

@@ -1,7 +1,7 @@
 //! Checks in the simulation that a node gets no grant if its Raft member has been removed, or while
 //! a Raft membership change is in progress.
 
-use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::commands::Command;
 
 use crate::simulation::oracle::Step;
 

@@ -2,7 +2,7 @@
 //!
 //! While a hold is active, only rollbacks get grants. A hold ends when it expires or is released.
 
-use aegis_updates_core::state_machine::hold_gates;
+use aegis_updates_cluster::state_machine::hold_gates;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

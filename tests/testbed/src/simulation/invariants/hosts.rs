@@ -10,9 +10,9 @@
 //! - soak an updated node, that is, observe it in rotation for a while;
 //! - leave the node unchanged if it abandons an update.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::limits::{PERMIT_LEASE, PROBE_AGE_MAX};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::limits::{PERMIT_LEASE, PROBE_AGE_MAX};
 
 /// Checks that a host swaps the binary within the lease of its permit, which it requested `age_ms`
 /// ago.

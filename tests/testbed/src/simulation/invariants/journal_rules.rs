@@ -10,13 +10,13 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::state_machine::commands::{Command, Grant, Purpose};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::{Command, Grant, Purpose};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::progress;
 
 use crate::rules;
 use crate::rules::journal_state::JournalState;

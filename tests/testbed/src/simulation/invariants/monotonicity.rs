@@ -8,8 +8,8 @@
 //! The only exception is `TrustRepository`, with which an administrator starts over with a
 //! repository. The `permits` module checks that no host is allowed to install a revoked release.
 
-use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::state::State;
 
 use crate::simulation::oracle::Step;
 

@@ -5,9 +5,9 @@
 //! barely advances without a quorum. Wall time follows the clocks of a majority of the voters.
 //! These checks compare the cluster's decisions with the true time of the simulation.
 
-use aegis_updates_core::base::limits::{QUORUM_ACK_AGE_MAX, RECONNECT_GRACE, TICK_INTERVAL};
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::state_machine::commands::{Command, FailNode};
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::{Command, FailNode};
+use aegis_updates_model::base::limits::{QUORUM_ACK_AGE_MAX, RECONNECT_GRACE, TICK_INTERVAL};
 
 use crate::simulation::oracle::Step;
 

@@ -6,10 +6,10 @@
 //! honors only that gate's own override. An override that disables too much therefore fails another
 //! check, such as the availability rules, `holds`, `windows` or the zone check in this file.
 
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::progress::Status;
-use aegis_updates_core::plans::strategy::Order;
-use aegis_updates_core::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::progress::Status;
+use aegis_updates_model::plans::strategy::Order;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

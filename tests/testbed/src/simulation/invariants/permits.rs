@@ -6,13 +6,13 @@
 //! disruption. This is checked when a permit is accepted and again when a host uses it. A revert,
 //! which abandons a node's update, is valid only before the restart permit.
 
-use aegis_updates_core::base::ids::{Generation, NodeName};
-use aegis_updates_core::fleet::intent::{Goal, Permit, PermitKind};
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::plans::plan::{Direction, Plan, Status};
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::state_machine::commands::{AcceptPermit, Command, RevertNode};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command, RevertNode};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::{Generation, NodeName};
+use aegis_updates_model::fleet::intent::{Goal, Permit, PermitKind};
+use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::plans::plan::{Direction, Plan, Status};
+use aegis_updates_model::plans::progress;
 
 use crate::simulation::oracle::Step;
 

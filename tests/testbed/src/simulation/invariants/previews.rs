@@ -3,11 +3,11 @@
 //! start only if the plan, the cluster's members and the binaries on the plan's nodes are unchanged
 //! since the preview.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, PlanId};
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

@@ -7,11 +7,11 @@
 //! the replicated clock for deadlines). The checks use the health reports that the leader really
 //! received.
 
-use aegis_updates_core::base::quorum_math::majority;
-use aegis_updates_core::journal::fact::Fact;
-use aegis_updates_core::plans::plan::Status;
-use aegis_updates_core::state_machine::commands::{Command, Purpose};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::state_machine::commands::{Command, Purpose};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::quorum_math::majority;
+use aegis_updates_model::plans::plan::Status;
 
 use crate::simulation::oracle::Step;
 

@@ -7,13 +7,13 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::Plan;
-use aegis_updates_core::state_machine::commands::{Command, Grant, RollBackPlan};
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_cluster::state_machine::commands::{Command, Grant, RollBackPlan};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::Plan;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

@@ -11,11 +11,11 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::ids::{NodeName, PlanId};
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::state_machine::scope_status;
-use aegis_updates_core::state_machine::scope_status::{Residency, ScopeStatus, relevant_plans};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::scope_status;
+use aegis_updates_cluster::state_machine::scope_status::{Residency, ScopeStatus, relevant_plans};
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::plan::{Plan, Status};
 
 /// A status change, as the names of its source and its destination in the edge tables.
 pub type Edge = (String, String);

@@ -1,7 +1,7 @@
 //! Checks the part of invariant I3 that concerns Raft voters: a majority must remain available
 //! while a node is updated.
 
-use aegis_updates_core::base::quorum_math::majority;
+use aegis_updates_model::base::quorum_math::majority;
 
 /// Checks the voters when the leader proposes a grant. `reachable` counts the voters that recently
 /// responded, excluding the node to update and all nodes already being updated. Clusters with fewer

@@ -2,8 +2,8 @@
 //! update can finish before the window ends. A plan that fits into one window does not start if too
 //! little of the current window is left.
 
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::progress::Status;
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::progress::Status;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

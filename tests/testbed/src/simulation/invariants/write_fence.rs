@@ -6,10 +6,10 @@
 //! fence's deadline is in run time (`run_ms`), the replicated clock that barely advances without a
 //! quorum.
 
-use aegis_updates_core::base::limits::RUN_STEP_MAX;
-use aegis_updates_core::snapshots::Status;
-use aegis_updates_core::state_machine::commands::{Apply as _, Class};
-use aegis_updates_core::state_machine::snapshots::blocking_snapshot;
+use aegis_updates_cluster::snapshots::Status;
+use aegis_updates_cluster::state_machine::commands::{Apply as _, Class};
+use aegis_updates_cluster::state_machine::snapshots::blocking_snapshot;
+use aegis_updates_model::base::limits::RUN_STEP_MAX;
 
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;

@@ -7,23 +7,23 @@
 //! or start. Effects are modelled in `effects`. They run under the executor's lock, so only one
 //! runs at a time. `World::truth` records what really happened, for the invariant checks.
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::ISOLATED_AFTER;
-use aegis_updates_core::base::now::Now;
-use aegis_updates_core::fleet::intent::{Permit, PermitKind};
-use aegis_updates_core::fleet::node::Node;
-use aegis_updates_core::fleet::observation::{Database, Observation};
-use aegis_updates_core::fleet::spread::Spread;
-use aegis_updates_core::fleet::view::{Remarks, Sample};
-use aegis_updates_core::host_machine::{
+use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command};
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::ISOLATED_AFTER;
+use aegis_updates_model::base::now::Now;
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
+use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::fleet::observation::{Database, Observation};
+use aegis_updates_model::fleet::spread::Spread;
+use aegis_updates_model::fleet::view::{Remarks, Sample};
+use aegis_updates_model::plans::spec::DrainExpiry;
+use aegis_updates_model::plans::statement_watch::Watch;
+use aegis_updates_node::host_machine::{
     Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, ManagerStatus,
     advance,
 };
-use aegis_updates_core::plans::spec::DrainExpiry;
-use aegis_updates_core::plans::statement_watch::Watch;
-use aegis_updates_core::state_machine::commands::{AcceptPermit, Command};
 
 use super::caches::{Arrival, Barrier};
 use super::member::Daemon;

@@ -2,19 +2,19 @@
 //! and outside their scopes, rotate tokens, and replace an administrator who resists. Some of their
 //! commands are deliberately invalid, so that the invariant checks see them rejected.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::plans::approval::statement;
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::scopes::RollbackPreference::{Automatic, Manual};
-use aegis_updates_core::scopes::Scope;
-use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_cluster::state_machine::commands::{
     ApprovePlan, ChangeSettings, Command, CreateToken, DropScope, EditPlan, HoldRolls, PutScope,
     ReplaceAdmin, RevokeToken, RotateToken,
 };
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::plans::approval::statement;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::scopes::RollbackPreference::{Automatic, Manual};
+use aegis_updates_model::scopes::Scope;
 
 use super::{World, keys};
 

@@ -7,21 +7,21 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName, SnapshotId};
-use aegis_updates_core::base::version::Cluster;
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::spec::{Release, Spec};
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::releases::quarantine::Revocation;
-use aegis_updates_core::releases::repository::{Metadata, Repository, Versions};
-use aegis_updates_core::snapshots;
-use aegis_updates_core::state_machine::approvals;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::snapshots;
+use aegis_updates_cluster::state_machine::approvals;
+use aegis_updates_cluster::state_machine::commands::{
     AdvanceEpoch, ApproveSnapshot, ChangeSettings, Command, ExecutePlan, InvalidateCache,
     ProposeSnapshot, PruneJournal, RecordBackup, TrustRepository, UpdateMetadata,
 };
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName, SnapshotId};
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::spec::{Release, Spec};
+use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::releases::quarantine::Revocation;
+use aegis_updates_model::releases::repository::{Metadata, Repository, Versions};
 
 use super::World;
 use super::approvers::APPROVER;

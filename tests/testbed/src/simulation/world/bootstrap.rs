@@ -1,15 +1,15 @@
 //! Sets up the simulated cluster (`World`) before its first event. The product's real commands form
 //! the cluster and join the members, and every database starts on the initial binary.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::access::token::Permission;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     Command, CreateToken, FormCluster, JoinCluster, OpenTerm, Settings,
 };
-use aegis_updates_core::state_machine::state::State;
-use aegis_updates_core::state_machine::submission::Submission;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::Submission;
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
 
 use super::agent::Agent;
 use super::host::Host;
@@ -131,7 +131,7 @@ impl World {
             version: self
                 .config
                 .checks_data
-                .then_some(aegis_updates_core::base::version::Supported::THIS_BUILD.newest),
+                .then_some(aegis_updates_model::base::version::Supported::THIS_BUILD.newest),
         }
     }
 

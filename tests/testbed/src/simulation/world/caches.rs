@@ -5,11 +5,11 @@
 //! epoch, and an invalidation sets the minimum epoch that may be served. The barrier delays a
 //! restart permit until the other members have applied the latest invalidation.
 
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::decision::permit::cache_barrier;
-use aegis_updates_core::fleet::intent::{Goal, Permit, PermitKind};
-use aegis_updates_core::state_machine::commands::InvalidateCache;
+use aegis_updates_cluster::decision::permit::cache_barrier;
+use aegis_updates_cluster::state_machine::commands::InvalidateCache;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::fleet::intent::{Goal, Permit, PermitKind};
 
 use super::World;
 use crate::simulation::invariants::cache_freshness;

@@ -6,11 +6,11 @@
 //! `World::truth` records what really happened on each host, and collects the results of the
 //! checks.
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::ISOLATED_AFTER;
-use aegis_updates_core::host_machine::{Acknowledgement, Input};
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::plans::spec::Kind;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::ISOLATED_AFTER;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_node::host_machine::{Acknowledgement, Input};
 
 use super::World;
 use super::member::Member;

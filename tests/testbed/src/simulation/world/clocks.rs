@@ -5,9 +5,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::state_machine::wall_clock;
+use aegis_updates_cluster::state_machine::wall_clock;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 
 use super::World;
 use super::member::Member;

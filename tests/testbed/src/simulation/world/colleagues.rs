@@ -3,15 +3,15 @@
 //! checks (gates), preview plans and abort state snapshots. The others are in `approvers`, `caches`
 //! and `intruder`. Each seed has only some of them, so that most plans still finish.
 
-use aegis_updates_core::access::principal::Role;
-use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
-use aegis_updates_core::plans::gates::Gate;
-use aegis_updates_core::plans::plan::{Plan, Status};
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     AbortSnapshot, Command, DropScope, HoldRolls, LabelNode, OverrideGate, ProposeSnapshot,
     ReleaseHold,
 };
-use aegis_updates_core::state_machine::preconditions::preview_digest;
+use aegis_updates_cluster::state_machine::preconditions::preview_digest;
+use aegis_updates_model::access::principal::Role;
+use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_model::plans::gates::Gate;
+use aegis_updates_model::plans::plan::{Plan, Status};
 
 use super::{Event, World};
 use crate::simulation::config::Colleague;

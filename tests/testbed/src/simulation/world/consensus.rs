@@ -5,13 +5,13 @@
 //! copy of the cluster state. A leader starts its term with an `OpenTerm` command. It then proposes
 //! periodic ticks, which advance the replicated clock and report how slow commits are.
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::TICK_INTERVAL;
-use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
-use aegis_updates_core::state_machine::commands::Command;
-use aegis_updates_core::state_machine::submission::{Submission, run_ms};
-use aegis_updates_core::state_machine::{managed_state, persistence, snapshots};
+use aegis_updates_cluster::state_machine::apply::{apply, apply_first_of_term, apply_membership};
+use aegis_updates_cluster::state_machine::commands::Command;
+use aegis_updates_cluster::state_machine::submission::{Submission, run_ms};
+use aegis_updates_cluster::state_machine::{managed_state, persistence, snapshots};
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::limits::TICK_INTERVAL;
 
 use super::World;
 use super::log::{Entry, Payload, ProposalId};

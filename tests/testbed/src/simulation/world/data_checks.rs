@@ -5,11 +5,11 @@
 //! being stored for replay. Its node receives client traffic again only after its data is compared
 //! and those writes are replayed.
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::host_machine::{
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::host_machine::{
     DataEffect, DataOutcome, EffectOutput, Failure, FailureKind, Protection,
 };
-use aegis_updates_core::plans::progress::Step;
 
 use super::World;
 use super::host::DataChecks;

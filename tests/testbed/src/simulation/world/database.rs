@@ -2,11 +2,11 @@
 //! start is checked against invariants I5 and I21 of `docs/internals/invariants.md`. `self.truth`
 //! records what really happened, and any violations.
 
-use aegis_updates_core::automatic_start::{Choice, choose};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::fleet::intent::Goal;
-use aegis_updates_core::plans::version::is_below;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::plans::version::is_below;
+use aegis_updates_node::automatic_start::{Choice, choose};
 
 use super::host::Behaviour;
 use super::{Event, World};

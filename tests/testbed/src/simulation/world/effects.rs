@@ -10,15 +10,15 @@
 //! number, the generation. Its `recovery` field is set while the host acts without a quorum. A
 //! permit is a short lease from the leader for one disruptive step.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::data::procedure;
-use aegis_updates_core::fleet::intent::Goal;
-use aegis_updates_core::fleet::observation::{IntentResult, Report};
-use aegis_updates_core::host_machine::{
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::{IntentResult, Report};
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::data::procedure;
+use aegis_updates_node::host_machine::{
     DataEffect, DataOutcome, Effect, EffectDone, EffectOutput, Failure, FailureKind, Input,
 };
-use aegis_updates_core::plans::progress::Step;
 
 use super::agent::RunningEffect;
 use super::{Event, World};

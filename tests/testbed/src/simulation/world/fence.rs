@@ -1,9 +1,10 @@
 //! Runs the daemon's side of R18 on the model hosts, and the commands of their units.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::data::fence::{Fence, Review, Terms, review};
-use aegis_updates_core::host_machine::{Failure, FailureKind};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::data::fence::Fence;
+use aegis_updates_node::data::fence::{Review, Terms, review};
+use aegis_updates_node::host_machine::{Failure, FailureKind};
 
 use super::World;
 use super::host::Behaviour;

@@ -8,10 +8,10 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{Generation, MemberId};
-use aegis_updates_core::host_machine::{Phase, Work};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{Generation, MemberId};
+use aegis_updates_node::host_machine::{Phase, Work};
 
 use super::member::Member;
 use crate::rules::{at_most_once, single_generation};

@@ -4,10 +4,10 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::failure::Class;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::fleet::observation::Rejoin;
-use aegis_updates_core::state_machine::commands::{Command, FailNode};
+use aegis_updates_cluster::state_machine::commands::{Command, FailNode};
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::fleet::observation::Rejoin;
 
 use super::World;
 use crate::simulation::invariants::health_reports;

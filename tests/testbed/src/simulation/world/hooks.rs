@@ -5,9 +5,9 @@
 //! stored in `self.truth` with the generation, so that the invariant checks can compare it with
 //! what the host does next.
 
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::fleet::intent::Goal;
-use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind};
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
 
 use super::World;
 use crate::simulation::invariants::checks_and_hooks;

@@ -3,12 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::PlanId;
-use aegis_updates_core::data::copy::CopyKind;
-use aegis_updates_core::host_machine::{DataCopy, LaunchConfig};
-use aegis_updates_core::host_model::{HostModel, ModelProcess};
-use aegis_updates_core::plans::spec::Binary;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::data::copy::CopyKind;
+use aegis_updates_model::plans::spec::Binary;
+use aegis_updates_node::host_machine::{DataCopy, LaunchConfig};
+use aegis_updates_node::host_model::{HostModel, ModelProcess};
 
 use crate::simulation::data::host::Data;
 use crate::simulation::data::listener::Obstacle;

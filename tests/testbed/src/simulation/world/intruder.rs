@@ -2,9 +2,9 @@
 //! secrets never leak. It replays commands under the wrong identity and submits URLs that contain a
 //! secret. The checks are in `invariants::authorization`.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::plans::spec::{Release, Spec};
-use aegis_updates_core::state_machine::commands::{ChangeSettings, Command};
+use aegis_updates_cluster::state_machine::commands::{ChangeSettings, Command};
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::plans::spec::{Release, Spec};
 
 use super::World;
 use super::log::Payload;

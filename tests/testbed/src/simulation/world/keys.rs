@@ -1,10 +1,10 @@
 //! Deterministic signing keys for simulated users. A key is derived from the user's name, and
 //! always gives the same signature for the same text.
 
-use aegis_updates_core::access::replacement::statement;
-use aegis_updates_core::base::base64::Base64;
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::access::replacement::statement;
+use aegis_updates_model::base::base64::Base64;
+use aegis_updates_model::base::digest::Digest;
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
 pub fn public_key_of(user: &str) -> Base64 {

@@ -7,18 +7,18 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::advice::delays;
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, TICK_INTERVAL};
-use aegis_updates_core::decision::decide::decide;
-use aegis_updates_core::decision::permit;
-use aegis_updates_core::fleet::intent::Permit;
-use aegis_updates_core::fleet::view::{ClusterView, Voter};
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::advice::delays;
+use aegis_updates_cluster::decision::decide::decide;
+use aegis_updates_cluster::decision::permit;
+use aegis_updates_cluster::state_machine::commands::{
     Change, CloseMembership, Command, OpenTerm, Purpose, RecordHandoffFailure, Tick,
 };
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, TICK_INTERVAL};
+use aegis_updates_model::fleet::intent::Permit;
+use aegis_updates_model::fleet::view::{ClusterView, Voter};
 
 use super::log::{Entry, Payload};
 use super::member::{Moment, PendingTick};

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_model::base::ids::MemberId;
 
 #[derive(Debug, Default)]
 pub struct Links {

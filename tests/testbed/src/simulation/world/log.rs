@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::quorum_math::majority;
-use aegis_updates_core::state_machine::submission::{Position, Submission};
+use aegis_updates_cluster::state_machine::submission::{Position, Submission};
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::quorum_math::majority;
 
 use crate::simulation::random::Random;
 

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::duration::Millis;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
-use aegis_updates_core::cache::local::Cache;
-use aegis_updates_core::fleet::view::{Host as HostView, Liveness, Sample};
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::cache::local::Cache;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::fleet::view::{Host as HostView, Liveness, Sample};
 
 use super::agent::Agent;
 use super::host::Host;

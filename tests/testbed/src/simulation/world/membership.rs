@@ -3,11 +3,11 @@
 
 use std::mem::swap;
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::{
     Change, Command, OpenMembership, RecoverCluster,
 };
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::MemberId;
 
 use super::log::{Entry, Payload};
 use super::{Event, World, bootstrap};

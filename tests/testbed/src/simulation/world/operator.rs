@@ -4,22 +4,22 @@
 //!
 //! Choices are random. Some use the remainder of `self.now` instead of the random generator.
 
-use aegis_updates_core::access::principal::{Principal, Role};
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_core::base::limits::RECONNECT_GRACE;
-use aegis_updates_core::plans::deadlines::Deadlines;
-use aegis_updates_core::plans::plan::{Direction, Plan, Status};
-use aegis_updates_core::plans::progress;
-use aegis_updates_core::plans::spec::Spec;
-use aegis_updates_core::plans::strategy::Strategy;
-use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
-use aegis_updates_core::state_machine::commands::plan::roll_back_plan::newest_update;
-use aegis_updates_core::state_machine::commands::{
+use aegis_updates_cluster::state_machine::commands::plan::edit_plan::Source;
+use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan::newest_update;
+use aegis_updates_cluster::state_machine::commands::{
     CancelPlan, Change, Command, EditPlan, ExecutePlan, LiftQuarantine, MarkNodeDown,
     OpenMembership, PausePlan, QuarantineRelease, ReleaseSlot, RestoreBackups, ResumePlan,
     RetryNode, RollBackPlan, SkipNode, UndrainNode,
 };
+use aegis_updates_model::access::principal::{Principal, Role};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_model::base::limits::RECONNECT_GRACE;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_model::plans::plan::{Direction, Plan, Status};
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::spec::Spec;
+use aegis_updates_model::plans::strategy::Strategy;
 
 use super::{Event, World};
 

@@ -7,12 +7,12 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::ids::{Generation, MemberId};
-use aegis_updates_core::fleet::group::Group;
-use aegis_updates_core::fleet::handover::Handover;
-use aegis_updates_core::fleet::view::Replication;
-use aegis_updates_core::host_machine::{Failure, FailureKind};
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::base::ids::{Generation, MemberId};
+use aegis_updates_model::fleet::group::Group;
+use aegis_updates_model::fleet::handover::Handover;
+use aegis_updates_model::fleet::view::Replication;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::host_machine::{Failure, FailureKind};
 
 use super::World;
 

@@ -6,9 +6,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::quorum_math::majority;
-use aegis_updates_core::fleet::group::{Group, GroupMember};
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::quorum_math::majority;
+use aegis_updates_model::fleet::group::{Group, GroupMember};
 
 use super::World;
 use super::member::Member;

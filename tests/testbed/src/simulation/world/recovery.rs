@@ -1,16 +1,16 @@
 //! Runs the product's data checks on the model hosts of a run that has data, and injects the faults
 //! that concern them. It takes the place of the host crate's `Protector`.
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::data::copy::CopyId;
-use aegis_updates_core::data::procedure::{self, Prepared, Purpose};
-use aegis_updates_core::data::reasons::{Finding, Objection};
-use aegis_updates_core::host_machine::{
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::data::reasons::{Finding, Objection};
+use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::data::procedure::{self, Prepared, Purpose};
+use aegis_updates_node::host_machine::{
     DataCopy, DataEffect, DataOutcome, Failure, Input, LaunchConfig, Protection,
 };
-use aegis_updates_core::plans::data_policy::DataPolicy;
-use aegis_updates_core::plans::progress::Step;
 
 use super::World;
 use crate::simulation::data::database::VAULT;

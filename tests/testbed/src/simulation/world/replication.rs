@@ -1,9 +1,9 @@
 //! Simulates a database that replicates: it lags for a while after each start, and its leadership
 //! moves from member to member.
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
-use aegis_updates_core::fleet::view::Replication;
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::fleet::observation::{IntentResult, Observation, Report};
+use aegis_updates_model::fleet::view::Replication;
 
 use super::World;
 

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::base::ids::{MemberId, PlanId};
-use aegis_updates_core::data::fence::Fence;
-use aegis_updates_core::edit_phase::{Direction, EditPhase, Moment};
-use aegis_updates_core::host_machine::{DataEffect, Effect, Work};
-use aegis_updates_core::plans::progress::Step;
+use aegis_updates_model::base::ids::{MemberId, PlanId};
+use aegis_updates_model::data::fence::Fence;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::edit_phase::{Direction, EditPhase, Moment};
+use aegis_updates_node::host_machine::{DataEffect, Effect, Work};
 
 use super::World;
 use super::host::Behaviour;

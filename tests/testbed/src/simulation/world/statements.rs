@@ -1,8 +1,8 @@
 //! Models the clients' statements, as a database counts them from its start.
 
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::host_machine::Input;
-use aegis_updates_core::statements::{Counters, Counts};
+use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::statements::{Counters, Counts};
+use aegis_updates_node::host_machine::Input;
 
 use super::World;
 

@@ -7,6 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 use std::sync::Mutex;
 
+use aegis_updates_host_database::adapter::fence_source;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, State};
@@ -21,7 +22,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::upstream::{QUERY_PATH, REPLICATED_HEADER};
 use super::*;
-use crate::adapter::fence_source;
 
 const CYCLES: u32 = 20;
 const PEERS: u64 = 3;

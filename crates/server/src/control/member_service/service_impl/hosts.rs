@@ -7,10 +7,10 @@ use std::future::ready;
 use std::time::Duration;
 
 use aegis_updates_api::member::HostView;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::version;
-use aegis_updates_core::data::copy::{CopyId, CopyInfo};
-use aegis_updates_host::system::mutex::MutexExt as _;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::version;
+use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use anyhow::Context as _;
 use futures_util::future::{BoxFuture, join_all};
 

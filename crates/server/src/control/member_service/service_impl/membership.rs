@@ -2,10 +2,10 @@
 //! rotation of the certificate authority (CA). Each is forwarded to the leader. `set_peer_address`
 //! changes only the address that this member connects to.
 
-use aegis_updates_core::access::principal::Principal;
-use aegis_updates_core::base::ids::NodeName;
-use aegis_updates_core::state_machine::refusal::Refusal;
-use aegis_updates_core::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::NodeName;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;

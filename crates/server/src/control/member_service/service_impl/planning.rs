@@ -6,11 +6,11 @@ use std::future::ready;
 use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
-use aegis_updates_core::advice;
-use aegis_updates_core::advice::repository_expiry;
-use aegis_updates_core::advice::wait_reasons::Wait;
-use aegis_updates_core::plans::spec::Spec;
-use aegis_updates_core::state_machine::wall_clock;
+use aegis_updates_cluster::advice;
+use aegis_updates_cluster::advice::repository_expiry;
+use aegis_updates_cluster::advice::wait_reasons::Wait;
+use aegis_updates_cluster::state_machine::wall_clock;
+use aegis_updates_model::plans::spec::Spec;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;

@@ -1,10 +1,10 @@
 //! Implements `RepositoryService`, which reads a signed release repository, for `MemberService`.
 //! The local host verifies the repository's metadata against its own root of trust.
 
-use aegis_updates_core::releases::repository::Repository;
-use aegis_updates_core::state_machine::wall_clock;
-use aegis_updates_host::trust;
-use aegis_updates_host::trust::VerifiedRepository;
+use aegis_updates_cluster::state_machine::wall_clock;
+use aegis_updates_host_release::trust;
+use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_model::releases::repository::Repository;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::member::{Identity, RaftStatus};
-use aegis_updates_core::advice::restores;
-use aegis_updates_core::base::address::host_of;
-use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_cluster::advice::restores;
+use aegis_updates_model::base::address::host_of;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_raft::view::Role;
 
 use crate::control::certificate_expiry::Expiries;

@@ -5,8 +5,8 @@ mod etcd_api;
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::process::launch::{Launch, argument};
-use aegis_updates_host::storage::files::read_text;
+use aegis_updates_host_os::process::launch::{Launch, argument};
+use aegis_updates_host_os::storage::files::read_text;
 use toml::{Table, Value};
 
 use self::etcd_api::JsonApi;
@@ -187,7 +187,7 @@ fn values(text: &str, name: &str, separator: char) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host::adapter::http::{Connection, Http};
+    use aegis_updates_host_database::adapter::http::{Connection, Http};
 
     use super::*;
 

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::state_machine::state::State;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::MemberId;
 
 /// Identifies a state by its log index and a digest of its term, clocks and journal hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

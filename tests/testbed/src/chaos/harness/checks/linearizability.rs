@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_core::plans::plan::EDGES;
+use aegis_updates_model::plans::plan::EDGES;
 
 /// A plan's revision and status as a client sees them, or `None` before it is created.
 pub type ObservedPlan = Option<(u64, &'static str)>;

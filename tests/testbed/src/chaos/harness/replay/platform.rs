@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_raft::platform::TcpListener;
 pub use aegis_updates_raft::platform::memory::{
     DiskCopy as Copied, copy, restore_copy as put_back,

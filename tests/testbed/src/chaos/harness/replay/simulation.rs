@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_raft::platform::replayed;
 use tokio::sync::oneshot;
 use turmoil::{Builder, Sim};

@@ -1,0 +1,325 @@
+//! Reports problems with the nodes' data, and suggests the commands that repair them.
+//!
+//! | Condition | Source | What ends it |
+//! |---|---|---|
+//! | Data is *missing*: a copy still has it | The host's health sample | A restore, or an accepted loss |
+//! | Data is *lost*: no operator accepted that | The node's row | `node acknowledge-loss` |
+//! | A loss is *pending* | The host's health sample | The host's report, which makes it lost |
+//! | A host refused a rollback | The host's health sample | A rollback with the flags that it needs |
+
+use std::collections::BTreeSet;
+
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::data::status::{DataStatus, LossCause, LostData};
+use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::fleet::view::{ClusterView, Sample};
+use aegis_updates_model::plans::data_policy::{REPLICATED_WRITES, is_model_name};
+use aegis_updates_model::plans::plan::{Direction, Plan, Status};
+use aegis_updates_model::plans::progress;
+use aegis_updates_model::plans::spec::{Binary, Kind};
+use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::released_text;
+
+use super::remedy::Remedy;
+use super::wait::{CLIENTS_SHUT_OUT, Help, Wait, WaitKind};
+use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
+use super::{degraded, paused};
+use crate::state_machine::commands::plan::roll_back_plan::targets;
+use crate::state_machine::plan_start::{check_no_conflict, check_ready_to_start};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::State;
+
+/// The code of the wait for a node that is out of rotation because it lacks data.
+const DATA_MISSING: &str = "data_missing";
+
+/// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
+pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
+    let nodes = || state.nodes.values();
+    let missing = nodes().filter_map(|node| missing_wait(state, view, &node.name));
+    let missing: Vec<Wait> = missing.collect();
+    // These two describe the same condition, without a remedy.
+    waits.retain(|wait| {
+        !matches!(wait.code.as_str(), "host_trouble" | "out_of_balancer")
+            || missing.iter().all(|other| other.subject != wait.subject)
+    });
+    let lost = nodes().filter_map(lost_wait);
+    waits.splice(0..0, missing.into_iter().chain(lost));
+    for name in state.nodes.keys() {
+        if let Some(cause) = sample(view, name).and_then(|it| it.remarks.describe_fence())
+            && !waits
+                .iter()
+                .filter(|it| it.kind != WaitKind::Passing)
+                .any(|it| {
+                    it.subject.as_deref() == Some(name.as_str())
+                        && released_text::has_cause(&it.detail, &cause)
+                })
+        {
+            // The plan's own wait has the commands.
+            waits.push(Wait::transient(
+                CLIENTS_SHUT_OUT,
+                name,
+                format!("{name}: {cause}"),
+            ));
+        }
+    }
+}
+
+/// Describes the losses that the hosts have not reported yet, so no operator can acknowledge them.
+pub(super) fn pending_waits(view: &ClusterView) -> impl Iterator<Item = Wait> {
+    view.hosts.keys().filter_map(|name| {
+        let losses = &sample(view, name)?.remarks.data.pending_losses;
+        let losses: Vec<String> = losses.iter().map(ToString::to_string).collect();
+        (!losses.is_empty()).then(|| {
+            let detail = format!("{name} may have lost data: {}", losses.join("; "));
+            Wait::transient(DATA_LOSS_PENDING, name, detail)
+                .then("the loss is recorded once the plan has ended, paused or begun its rollback")
+        })
+    })
+}
+
+/// Describes the node's unacknowledged losses, if it has any.
+pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
+    if node.losses.is_empty() {
+        return None;
+    }
+    let name = &node.name;
+    let losses: Vec<String> = node.losses.iter().map(ToString::to_string).collect();
+    let is_certain =
+        |loss: &LostData| matches!(loss.cause, LossCause::Restart | LossCause::StoreFull);
+    let verb = if node.losses.iter().any(is_certain) {
+        "lost"
+    } else {
+        "may have lost"
+    };
+    let detail = format!("{name} {verb} data: {}", losses.join("; "));
+    let when = if node.losses.iter().all(|loss| loss.model == "vault") {
+        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows), then"
+    } else if node.losses.iter().any(|loss| loss.model == "vault") {
+        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows) and review the other losses, then"
+    } else if node
+        .losses
+        .iter()
+        .all(|loss| loss.cause == LossCause::Restart)
+    {
+        // The previous binary does not read them from the files either (R12).
+        "a rollback does not recover these records; write them again, then"
+    } else if node
+        .losses
+        .iter()
+        .all(|loss| loss.model == REPLICATED_WRITES)
+    {
+        "compare and repair its tables (see docs/runbooks/missing-data.md), then"
+    } else {
+        "after you have reviewed the loss (see docs/runbooks/missing-data.md)"
+    };
+    Some(
+        Wait::needs_operator(DATA_LOST, name, detail)
+            .help(when, format!("aegis-updates node acknowledge-loss {name}")),
+    )
+}
+
+/// Describes the data that the node lacks, if any. It needs an operator unless a running plan is
+/// about to restart the node.
+fn missing_wait(state: &State, view: &ClusterView, name: &NodeName) -> Option<Wait> {
+    let remarks = &sample(view, name)?.remarks;
+    if remarks.data.missing.is_empty() {
+        return None;
+    }
+    let detail = match &remarks.problem {
+        Some(problem) => format!("{name}: {problem}"),
+        None => {
+            let models = join_models(&remarks.data.missing, ", ");
+            format!("{name} is out of rotation because data is missing: {models}")
+        }
+    };
+    let mut wait = Wait::needs_operator(DATA_MISSING, name, detail);
+    let plan = state.active_plan_of(name);
+    if let Some(plan) = plan.filter(|plan| will_restart(plan, name)) {
+        wait.kind = WaitKind::Passing;
+        return Some(wait.then(format!("{} restarts it and checks its data again", plan.id)));
+    }
+    wait.help.extend(match plan {
+        Some(plan) => restore_with_active_plan(plan, name),
+        None => restore_with_new_rollback(state, name),
+    });
+    wait.help.extend(accept_loss(state, view, name));
+    Some(wait)
+}
+
+/// Returns whether the plan is running and has not finished with this node.
+fn will_restart(plan: &Plan, name: &NodeName) -> bool {
+    let Some(progress) = plan.nodes.get(name) else {
+        return false;
+    };
+    let is_rolling_back = plan.status == Status::RollingBack && plan.rolls_back(name);
+    match progress.status {
+        progress::Status::Pending
+        | progress::Status::Staging
+        | progress::Status::Staged
+        | progress::Status::Updating { .. } => {
+            (plan.is_advancing() && plan.kind != Kind::Drain)
+                || (is_rolling_back && progress.permitted)
+        }
+        progress::Status::Updated
+        | progress::Status::Failed { .. }
+        | progress::Status::RollingBack { .. } => is_rolling_back,
+        progress::Status::RolledBack
+        | progress::Status::Skipped { .. }
+        | progress::Status::NeedsOperator { .. } => false,
+    }
+}
+
+/// Suggests rolling back the node's active plan, or resuming it if it is a paused rollback.
+fn restore_with_active_plan(plan: &Plan, name: &NodeName) -> Option<Help> {
+    if let Status::Paused { direction, .. } = plan.status
+        && (direction == Direction::Back || plan.is_rollback_plan())
+    {
+        return Some(Help::new(
+            "to continue the rollback, which restores the data",
+            paused::resume_command(plan),
+        ));
+    }
+    let progress = plan.nodes.get(name)?;
+    let target = progress.rollback_target.as_ref()?;
+    let is_accepted = plan.can_roll_back() && !plan.past_point_of_no_return;
+    (is_accepted && progress.permitted).then(|| rollback_help(plan, target))
+}
+
+/// Suggests rolling back the newest update whose rollback would include the node, if it can start.
+fn restore_with_new_rollback(state: &State, name: &NodeName) -> Option<Help> {
+    let plans = state.plans.values().rev();
+    let mut updates = plans.filter(|plan| plan.is_update() && plan.status.is_final());
+    let (plan, targets) = updates.find_map(|plan| {
+        plan.nodes.get(name).filter(|node| node.permitted)?;
+        Some((plan, targets(state, plan)))
+    })?;
+    let names = targets.keys().cloned().collect();
+    check_no_conflict(state, Kind::Rollback, &plan.strategy, &names).ok()?;
+    check_ready_to_start(state, &names).ok()?;
+    Some(rollback_help(plan, targets.get(name)?))
+}
+
+fn rollback_help(plan: &Plan, target: &Binary) -> Help {
+    Remedy::Rollback(Some(plan.id)).help(format!("to restore the data on {}", target.version))
+}
+
+/// Suggests the restart that returns the node to rotation with the data that it has now.
+fn accept_loss(state: &State, view: &ClusterView, name: &NodeName) -> Vec<Help> {
+    // A plan cannot start unless it includes every node that an earlier plan left out of service.
+    let plan_of = |name: &NodeName| state.active_plan_of(name).map(|plan| plan.id);
+    let is_included = |node: &&Node| {
+        let is_left_out = plan_of(&node.name).is_none_or(|id| Some(id) == plan_of(name));
+        node.name == *name || (node.slot.is_some() && is_left_out)
+    };
+    let nodes = state.nodes.values().filter(is_included);
+    let names: BTreeSet<NodeName> = nodes.map(|node| node.name.clone()).collect();
+    if !degraded::can_start_plan(state, view) {
+        return Vec::new();
+    }
+    let mut help = Vec::new();
+    let conflict = check_no_conflict(state, Kind::Restart, &Strategy::default(), &names);
+    if let Err(Refusal::PlanLive { plan }) = conflict {
+        // The copy is only a test: a plan that is rolling back cannot be cancelled.
+        let active = state.plans.get(&plan).cloned();
+        if active.is_none_or(|mut active| active.cancelling || active.cancelled().is_err()) {
+            return Vec::new();
+        }
+        help.push(Help::new(
+            "to accept the loss, first",
+            format!("aegis-updates plan cancel {plan}"),
+        ));
+    }
+    let samples = names.iter().filter_map(|name| sample(view, name));
+    let models = join_models(samples.flat_map(|it| &it.remarks.data.missing), ",");
+    let names: Vec<&str> = names.iter().map(NodeName::as_str).collect();
+    let order = if help.is_empty() { "" } else { "then, " };
+    let when = format!("{order}to accept the loss and serve the remaining data");
+    let mut restart = Remedy::restart(&names).help(when);
+    restart.command += &format!(" --accept-loss {models}");
+    help.push(restart);
+    help
+}
+
+/// Adds to each suggested rollback the flags without which a host refused the last one. A rollback
+/// that loses data is listed after the remedies that lose nothing.
+pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
+    let hosts = view.hosts.iter();
+    let statuses: Vec<(&NodeName, &DataStatus)> = hosts
+        .filter_map(|(name, host)| Some((name, &host.fresh_sample()?.remarks.data)))
+        .collect();
+    let models = || statuses.iter().flat_map(|(_, data)| &data.rollback_loses);
+    let (mut flags, mut cost) = (String::new(), String::new());
+    let is_unrehearsed = statuses
+        .iter()
+        .any(|(_, it)| it.rollback_needs_skip_rehearsal);
+    if is_unrehearsed {
+        flags += " --skip-rehearsal";
+        cost += ", without a rehearsal";
+    }
+    let names_login = |wait: &Wait| released_text::needs_login(&wait.detail);
+    let needs_login = statuses.iter().any(|(_, data)| {
+        let reported = data.rollback_needs_login;
+        data.rollback_loses.contains("vault")
+            && reported.unwrap_or_else(|| waits.iter().any(names_login))
+    });
+    let loses_data = models().next().is_some();
+    if loses_data {
+        let nodes = statuses
+            .iter()
+            .filter(|(_, it)| !it.rollback_loses.is_empty());
+        let nodes: Vec<&str> = nodes.map(|(name, _)| name.as_str()).collect();
+        // Without a rehearsal, every host restores the named models.
+        let nodes = match is_unrehearsed {
+            true => "every node".to_owned(),
+            false => format!(
+                "{} and any other node that cannot keep them",
+                nodes.join(", ")
+            ),
+        };
+        let changed = models().filter(|model| !needs_login || *model != "vault");
+        let lost = match (needs_login, join_models(changed, " and ").as_str()) {
+            (true, "") => "all secrets".to_owned(),
+            (true, changed) => format!("all secrets and changes to {changed}"),
+            (false, changed) => format!("changes to {changed}"),
+        };
+        flags += &format!(" --accept-loss {}", join_models(models(), ","));
+        cost += &format!(", losing {lost} on {nodes}");
+    }
+    for wait in waits {
+        // The other remedy for missing data also loses data, and its steps must stay in order.
+        if loses_data && wait.code != DATA_MISSING {
+            wait.help.sort_by_key(|help| {
+                matches!(help.remedy, Some(Remedy::Rollback(_) | Remedy::Restore(_)))
+            });
+        }
+        for mut help in std::mem::take(&mut wait.help) {
+            if let Some(Remedy::Rollback(plan)) = help.remedy {
+                if needs_login {
+                    let when = "to roll back once `database.credentials_file` has a working login";
+                    wait.help.push(Remedy::Rollback(plan).help(when));
+                }
+                help.command += &flags;
+                help.when += &cost;
+            }
+            wait.help.push(help);
+        }
+    }
+}
+
+/// Joins the distinct names. They come from hosts and end up in commands that an operator pastes
+/// into a shell, so a malformed name becomes a placeholder.
+fn join_models<'a>(models: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
+    let checked = |model: &'a String| {
+        if is_model_name(model) {
+            model.as_str()
+        } else {
+            "MODEL"
+        }
+    };
+    let models: BTreeSet<&str> = models.into_iter().map(checked).collect();
+    Vec::from_iter(models).join(separator)
+}
+
+fn sample<'a>(view: &'a ClusterView, name: &NodeName) -> Option<&'a Sample> {
+    view.fresh_sample(name)
+}

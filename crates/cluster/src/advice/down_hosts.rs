@@ -1,0 +1,75 @@
+//! Describes the hosts that an operator has marked down, and suggests marking a dead one.
+
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::RECONNECT_GRACE;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::fleet::node::{MarkedDown, Node};
+use aegis_updates_model::fleet::view::{ClusterView, Sample};
+
+use super::remedy::Remedy;
+use super::wait::{Help, Wait};
+use crate::decision::rollout::is_reachable;
+use crate::state_machine::state::State;
+
+/// The code of the wait for a marked host that has returned.
+const RETURNED: &str = "host_returned";
+
+/// Describes a marked host that is still unreachable.
+pub(crate) fn absent_wait(node: &NodeName, MarkedDown { by, reason }: &MarkedDown) -> Wait {
+    let detail = format!("{node} was marked down by {by}: {reason}");
+    Wait::needs_operator("marked_down", node, detail)
+        .then("when its host returns, it stays out of rotation until it runs the cluster's release")
+        .help_unreachable_host(node)
+}
+
+/// Describes a marked host that has returned. `remedies` would change its release.
+pub(crate) fn returned_wait(
+    state: &State,
+    node: &Node,
+    sample: &Sample,
+    remedies: Vec<Help>,
+) -> Wait {
+    let name = &node.name;
+    let version = sample.version.as_deref().unwrap_or("another release");
+    let detail = format!("{name} is back but runs {version}, so it stays out of rotation");
+    let wait = Wait::needs_operator(RETURNED, name, detail);
+    let wait = match state.active_plan() {
+        Some(plan) => wait.then(format!("check the status again when {} has ended", plan.id)),
+        None => Wait {
+            help: remedies,
+            ..wait
+        },
+    };
+    wait.help(
+        format!("to let it serve {version} anyway"),
+        format!("aegis-updates node mark-up {name}"),
+    )
+}
+
+/// Offers `node mark-down` wherever a wait offers to remove a lost host, if it would be accepted.
+pub(crate) fn suggest_mark_down(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+    if state.head.version < Cluster::SECOND {
+        return;
+    }
+    let markable_node = |help: &Help| {
+        let Some(Remedy::RemoveNode(name)) = &help.remedy else {
+            return None;
+        };
+        let node = state.nodes.get(name)?;
+        let is_down = !is_reachable(view, &node.name)
+            && view.hosts.get(&node.name)?.unreachable_for > RECONNECT_GRACE;
+        let has_effect = node.marked_down.is_none() || node.slot.is_some();
+        (is_down && has_effect).then_some(&node.name)
+    };
+    for wait in waits {
+        for help in std::mem::take(&mut wait.help) {
+            wait.help.extend(markable_node(&help).map(|node| {
+                Help::new(
+                    format!("if the host of {node} will stay down for now"),
+                    format!("aegis-updates node mark-down {node} --reason TEXT"),
+                )
+            }));
+            wait.help.push(help);
+        }
+    }
+}

@@ -1,0 +1,34 @@
+//! Deletes a scope. Its approvers and rollback preference no longer apply to those nodes.
+
+use aegis_updates_model::base::ids::NodeName;
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Proposer};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DropScope {
+    pub name: NodeName,
+}
+
+impl Apply for DropScope {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::ManagedState
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let scope = self.name.clone();
+        if state.scopes.remove(&scope).is_none() {
+            return Err(Refusal::UnknownScope { scope });
+        }
+        context.facts.push(Fact::ScopeDropped { scope });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,37 @@
+//! Records that an operator has seen the losses of data on a node, so that `status` stops reporting
+//! them. It restores nothing and resumes no plan.
+
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::version::Cluster;
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AcknowledgeLoss {
+    pub node: NodeName,
+}
+
+impl Apply for AcknowledgeLoss {
+    fn min_cluster_version(&self) -> Cluster {
+        Cluster::THIRD
+    }
+
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        if state.node(&self.node)?.losses.is_empty() {
+            return Ok(Reply::Unchanged);
+        }
+        let losses = std::mem::take(&mut state.node_mut(&self.node)?.losses);
+        let node = self.node.clone();
+        context.facts.push(Fact::LossAcknowledged { node, losses });
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,58 @@
+//! Records that a host became unreachable, or reachable again, while a plan had work for its node.
+//!
+//! The journal records this as `CutOff` and `HeardAgain`, which lets an operator reconstruct a
+//! network partition afterwards. Durations use the replicated run clock (`run_ms`), which nearly
+//! stops without a quorum.
+
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::progress;
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordUnreachable {
+    pub plan: PlanId,
+    pub node: NodeName,
+    /// Whether the host is now reachable.
+    #[serde(rename = "is_heard")]
+    pub is_reachable: bool,
+}
+
+impl Apply for RecordUnreachable {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let (plan, node, run_ms) = (self.plan, self.node.clone(), state.run_ms());
+        let since = progress(state, plan, &node)?.unreachable_since_run_ms;
+        // A hard fork updates all nodes together and cannot proceed without this one, so it has its
+        // own failure class.
+        let class = if state.plan(plan)?.strategy.hard_fork {
+            Class::PartitionRequired
+        } else {
+            Class::Unreachable
+        };
+        // Record only a change of reachability.
+        let fact = match (since, self.is_reachable) {
+            (None, false) => Fact::CutOff { plan, node, class },
+            (Some(since), true) => Fact::HeardAgain {
+                plan,
+                node,
+                after_ms: run_ms.saturating_sub(since),
+            },
+            _ => return Ok(Reply::Unchanged),
+        };
+        context.facts.push(fact);
+        if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&self.node) {
+            progress.unreachable_since_run_ms = (!self.is_reachable).then_some(run_ms);
+        }
+        Ok(Reply::Done)
+    }
+}

@@ -1,0 +1,157 @@
+//! Automatic updates: the leader rolls the newest signed release, if an administrator has enabled
+//! this with `ScheduleRolls`.
+//!
+//! The command creates and starts an ordinary plan in one entry. The functions below it determine
+//! which release is due, and why one is not.
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::spec::{Kind, Release};
+use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::releases::repository::Repository;
+use serde::{Deserialize, Serialize};
+
+use crate::policy::{Candidate, Policy, Reason};
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Proposer};
+use crate::state_machine::plan_start::{add_plan, check_ready_to_start, start};
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+use crate::state_machine::transitions::stale_decision;
+use crate::state_machine::validation::{check_request, check_upgrade_path};
+use crate::state_machine::{approvals, hold_gates, no_return};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollNewest {
+    /// The digest of the release that the leader chose. The command is rejected if that release is
+    /// no longer due.
+    pub sha256: Digest,
+}
+
+impl Apply for RollNewest {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Leader
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let due = due(state).filter(|release| release.sha256 == self.sha256);
+        let release = due.ok_or_else(|| stale_decision("no release is due".to_owned()))?;
+        // There is at most one repository, so its key is `()`.
+        let repository = state.repositories.get(&());
+        let strategy = Strategy {
+            window: repository.and_then(|repository| repository.window.clone()),
+            ..Strategy::default()
+        };
+        // `None` selects all nodes.
+        check_request(state, Some(&release), None, &strategy)?;
+        let names = state.nodes.keys().cloned().collect();
+        check_ready_to_start(state, &names)?;
+        let id = add_plan(state, context, Kind::Update, Some(release), None, strategy);
+        start(state, context, id, &names)?;
+        Ok(Reply::Plan { id, revision: 1 })
+    }
+}
+
+/// Returns the newest signed release that every node can upgrade to directly.
+pub(crate) fn newest_installable(state: &State) -> Option<&Release> {
+    newest_of(state, state.repositories.get(&())?)
+}
+
+fn newest_of<'a>(state: &State, repository: &'a Repository) -> Option<&'a Release> {
+    let names = state.nodes.keys().cloned().collect();
+    let mut offers = repository.offers();
+    offers.find(|release| check_upgrade_path(state, release, &names).is_ok())
+}
+
+/// Returns the newest release and the reasons that block its automatic update. Returns `None` if
+/// automatic updates are disabled or there is nothing to install.
+pub fn blockers(state: &State) -> Option<(&Release, Vec<Reason>)> {
+    let repository = state.repositories.get(&())?;
+    repository.window.as_ref()?;
+    let newest = newest_installable(state)?;
+    let reasons = reasons(state, repository, newest);
+    (!reasons.contains(&Reason::Active)).then_some((newest, reasons))
+}
+
+/// Returns the reasons, from the replicated state, why this release cannot be rolled automatically
+/// now.
+pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec<Reason> {
+    let nodes = state.nodes.values();
+    let nodes_to_update = nodes
+        .filter(|node| node.database.digest != Some(release.sha256))
+        .count();
+    if nodes_to_update == 0 {
+        // `Active` means that every node already runs the release.
+        return vec![Reason::Active];
+    }
+    // Collect the reasons from the update policy: cohort, start time, window and approvals.
+    let policy = Policy {
+        cohorts: repository.cohorts.clone(),
+        window: repository.window.clone(),
+        // 1 if any approval is required. An automatic update has none, so that blocks it.
+        approvals: approvals::are_required(state).into(),
+    };
+    let (advice, strategy) = (repository.advice(release), Strategy::default());
+    // `false`: the update has not started yet.
+    let required_time = policy
+        .window
+        .as_ref()
+        .map(|window| strategy.required_window_time(window, nodes_to_update, false));
+    let mut reasons = policy.reasons(&Candidate {
+        cohort: advice.and_then(|advice| advice.cohort.as_deref()),
+        not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
+        hard_fork: release.hard_fork,
+        irreversible: !release.back_up_data
+            && (release.irreversible || no_return::is_inherited(state, release, None)),
+        approvals: 0,
+        takes_ms: required_time.map_or(0, |required_time| required_time.0),
+        now_unix_ms: state.head.clock.wall_ms,
+    });
+    // Add the reasons from the cluster state: a newer release, an earlier or active plan, an
+    // operator's hold, or an invalid request.
+    let is_same_release =
+        |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
+    let existing_plan = state
+        .plans
+        .values()
+        .rev()
+        .find(|plan| is_same_release(plan.release.as_ref()) && is_attempt(state, plan));
+    let request_check = check_request(state, Some(release), None, &strategy);
+    let state_reasons = [
+        (!is_same_release(newest_of(state, repository))).then_some(Reason::NotNewest),
+        existing_plan.map(|plan| Reason::Planned(plan.id)),
+        state.active_plan().map(|plan| Reason::Live(plan.id)),
+        hold_gates::hold(state)
+            .err()
+            .map(|blocked| Reason::Held(blocked.detail)),
+        request_check.err().map(|refusal| Reason::Refused {
+            code: refusal.code(),
+            detail: refusal.to_string(),
+        }),
+    ];
+    reasons.extend(state_reasons.into_iter().flatten());
+    reasons
+}
+
+/// A rehearsal that finds no fault ends as `Cancelled`, and leaves the release its automatic attempt.
+fn is_attempt(state: &State, plan: &Plan) -> bool {
+    let is_rehearsal = plan.data.as_ref().is_some_and(|it| it.rehearse_only);
+    !(is_rehearsal && plan.status == Status::Cancelled && state.head.version >= Cluster::SIXTH)
+}
+
+/// Returns the release that waits only for the update window or its earliest start time. Hosts
+/// prefetch it.
+pub fn release_to_prefetch(state: &State) -> Option<&Release> {
+    let (newest, blockers) = blockers(state)?;
+    let is_temporary =
+        |reason: &Reason| matches!(reason, Reason::Outside(_) | Reason::TooEarly { .. });
+    (!blockers.is_empty() && blockers.iter().all(is_temporary)).then_some(newest)
+}
+
+/// Returns the release to roll automatically now. A release that already has a plan is never due,
+/// so a failed update does not repeat.
+pub fn due(state: &State) -> Option<Release> {
+    let (newest, blockers) = blockers(state)?;
+    blockers.is_empty().then(|| newest.clone())
+}

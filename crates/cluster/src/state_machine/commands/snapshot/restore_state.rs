@@ -1,0 +1,56 @@
+//! Restores a cluster-state backup into a new cluster: the settings, tokens, scopes, trusted
+//! repository and quarantined releases of the cluster that was lost.
+//!
+//! The new cluster must not have plans, state snapshots or a trusted repository of its own.
+
+use aegis_updates_model::base::base64::Base64;
+use serde::{Deserialize, Serialize};
+
+use crate::journal::fact::Fact;
+use crate::state_machine::apply::Context;
+use crate::state_machine::commands::{Apply, Class, Proposer};
+use crate::state_machine::managed_state;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::{Reply, State};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RestoreState {
+    /// The ID of the cluster that wrote the backup.
+    pub cluster: String,
+    /// The sequence number of the state snapshot, a majority-signed digest, that certifies the
+    /// rows.
+    pub epoch: u64,
+    /// The backup's rows, as stored key and encoded value.
+    pub rows: Vec<(String, Base64)>,
+}
+
+impl Apply for RestoreState {
+    fn proposer(&self) -> Proposer<'_> {
+        Proposer::Client
+    }
+
+    fn class(&self) -> Class {
+        Class::ManagedState
+    }
+
+    fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        let has_history = state.head.plans_created > 0
+            || state.head.snapshots_proposed > 0
+            || !state.repositories.is_empty();
+        if has_history {
+            return Err(Refusal::NotNew);
+        }
+        let to_stored_row =
+            |(key, value): &(String, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
+        let rows: Vec<_> = self.rows.iter().map(to_stored_row).collect();
+        managed_state::import(state, &rows).map_err(|error| Refusal::NoRecords {
+            why: error.to_string(),
+        })?;
+        state.head.snapshot_epoch = self.epoch;
+        context.facts.push(Fact::RecordsRestored {
+            cluster: self.cluster.clone(),
+            epoch: self.epoch,
+        });
+        Ok(Reply::Done)
+    }
+}

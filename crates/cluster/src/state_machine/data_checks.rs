@@ -1,0 +1,166 @@
+//! The replicated side of the data checks: which policy a host applies, and what it reports.
+//!
+//! The data checks look for data that an update or rollback would lose. They include a rehearsal,
+//! which runs the release on a copy of the data during staging. An intent is a node's desired
+//! state. A grant lets a plan disrupt a node, and gives it a slot in the `max_unavailable` budget.
+
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::limits::LOSSES_MAX;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::plans::data_policy::{
+    DataPolicy, MODEL_NAME_MAX, REVIEW_PAUSE, RehearsalReview,
+};
+use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::progress::{self, Progress};
+
+use super::apply::Context;
+use super::refusal::Refusal;
+use super::state::State;
+use super::transitions::pause_plan;
+use crate::journal::fact::Fact;
+
+/// The most findings kept per node. They stay in the replicated state for as long as the plan does,
+/// so their number and length are limited.
+const NOTES_MAX: usize = 16;
+const NOTE_CHARS_MAX: usize = 400;
+
+/// Returns the policy for a node's next intent, or `None` if its data is not checked.
+pub fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<DataPolicy> {
+    // Restoring a database backup discards data on purpose.
+    let policy = plan
+        .data
+        .as_ref()
+        .filter(|_| plan.backup_to_restore(node).is_none())?;
+    Some(match (is_rolling_back, plan.is_manual_rollback) {
+        (false, _) => policy.clone(),
+        // A rollback inherits neither the plan's accepted losses nor its copy to restore.
+        (true, true) => plan.rollback_data.clone().unwrap_or_default(),
+        (true, false) => DataPolicy::recovery(),
+    })
+}
+
+/// Records a host's findings. Also pauses the plan if `pause` is set, which means that the host
+/// dropped replicated writes. From a rehearsal, it makes a requested review due instead.
+pub fn record(
+    state: &mut State,
+    context: &mut Context<'_>,
+    id: PlanId,
+    node: &NodeName,
+    notes: &[String],
+    pause: bool,
+) -> Result<(), Refusal> {
+    let plan = state.plan_mut(id)?;
+    if let Some(progress) = plan.nodes.get_mut(node) {
+        for note in notes {
+            let note: String = note.chars().take(NOTE_CHARS_MAX).collect();
+            if !progress.data_notes.contains(&note) {
+                progress.data_notes.push(note);
+            }
+        }
+        let excess = progress.data_notes.len().saturating_sub(NOTES_MAX);
+        progress.data_notes.drain(..excess);
+        if pause
+            && matches!(
+                progress.status,
+                progress::Status::Pending | progress::Status::Staging
+            )
+            && let Some(review) = plan.data.as_mut().and_then(|policy| policy.review.as_mut())
+            && *review != RehearsalReview::Settled
+        {
+            *review = RehearsalReview::Due;
+            return Ok(());
+        }
+    }
+    if !(pause && plan.is_advancing() && plan.can_roll_back()) {
+        return Ok(());
+    }
+    let why = format!("{node} is missing replicated writes, because its write store was full");
+    pause_plan(state, context, id, why)
+}
+
+/// Records a loss that no operator accepted, and pauses the node's update or restart so that no
+/// other node suffers the same loss. A rollback continues.
+pub(crate) fn record_loss(
+    state: &mut State,
+    context: &mut Context<'_>,
+    name: &NodeName,
+    loss: &LostData,
+) -> Result<(), Refusal> {
+    let loss = LostData {
+        model: loss.model.chars().take(MODEL_NAME_MAX).collect(),
+        ..*loss
+    };
+    let losses = &mut state.node_mut(name)?.losses;
+    let is_same = |other: &&mut LostData| other.model == loss.model && other.cause == loss.cause;
+    if let Some(earlier) = losses.iter_mut().find(is_same) {
+        let counts = earlier.records.zip(loss.records);
+        earlier.records = counts.map(|(earlier, new)| earlier.saturating_add(new));
+    } else if losses.len() < LOSSES_MAX {
+        losses.push(loss.clone());
+    }
+    let node = name.clone();
+    context.facts.push(Fact::DataLost { node, loss });
+    let plan = state.active_plan_of(name);
+    let Some(plan) = plan.filter(|plan| plan.is_advancing() && plan.can_roll_back()) else {
+        return Ok(());
+    };
+    let id = plan.id;
+    // The wait code, because stored wording can never change. The node's row has the figures.
+    pause_plan(state, context, id, format!("data_lost ({name})"))
+}
+
+/// Returns whether a plan with data checks has not granted any node yet. A failed check then fails
+/// the plan without a rollback.
+///
+/// A node that an earlier plan left out of rotation holds a slot, so it appears to be in progress.
+/// Rolling it back would cause the very restart that the data checks rejected.
+pub(crate) fn is_only_staging(plan: &Plan) -> bool {
+    let is_granted = |node: &Progress| {
+        node.permitted
+            || matches!(
+                node.status,
+                progress::Status::Updating { .. } | progress::Status::RollingBack { .. }
+            )
+    };
+    plan.data.is_some() && plan.status == Status::InProgress && !plan.nodes.values().any(is_granted)
+}
+
+/// Ends a rehearsal-only plan in the entry that stages its last node, before any grant is possible.
+pub(crate) fn end_rehearsal(
+    state: &mut State,
+    _: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    let is_rehearsal = plan
+        .data
+        .as_ref()
+        .is_some_and(|policy| policy.rehearse_only);
+    if is_rehearsal && plan.status == Status::InProgress && plan.all_staged() {
+        let plan = state.plan_mut(plan.id)?;
+        plan.cancelling = true;
+        plan.detail = Some("the rehearsal has finished, and no node was restarted".to_owned());
+    }
+    Ok(())
+}
+
+/// Pauses a plan whose review is due in the entry that stages its last node, before any grant is
+/// possible.
+pub(crate) fn pause_for_review(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    let review = plan.data.as_ref().and_then(|policy| policy.review);
+    let is_open = review.is_some_and(|review| review != RehearsalReview::Settled);
+    if !(is_open && plan.is_advancing() && plan.all_staged()) {
+        return Ok(());
+    }
+    if let Some(policy) = &mut state.plan_mut(plan.id)?.data {
+        policy.review = Some(RehearsalReview::Settled);
+    }
+    // The preview of an irreversible plan has already warned that there is no rollback.
+    if review != Some(RehearsalReview::Due) || plan.is_irreversible() {
+        return Ok(());
+    }
+    pause_plan(state, context, plan.id, REVIEW_PAUSE.to_owned())
+}

@@ -1,0 +1,137 @@
+//! The operator-managed part of the cluster state: settings, plans, tokens, the trusted repository,
+//! quarantines, scopes, holds, labels and minimum cache epochs.
+//!
+//! A state snapshot is a digest of these rows that a majority signs. A cluster-state backup
+//! contains the rows, and a new cluster can import them. Host reports and clocks are not included.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_model::access::token::{Permission, Token};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::version;
+use aegis_updates_model::plans::hold::Hold;
+use aegis_updates_model::releases::distribution::Distribution;
+use serde::{Deserialize, Serialize};
+
+use super::persistence;
+use super::state::{Cluster, State};
+use super::table::{Row, RowError, Stored, Table, decode, encode};
+
+/// The row kinds (key prefixes) of the operator-managed tables.
+const MANAGED_KINDS: [&str; 6] = [
+    "plan",
+    "token",
+    "repository",
+    "quarantine",
+    "scope",
+    "floor",
+];
+/// The key of the row that holds `Settings`.
+const SETTINGS_KEY: &str = "settings";
+
+/// The operator-managed fields of the cluster metadata.
+#[derive(Serialize, Deserialize)]
+struct Settings {
+    cluster: Option<Cluster>,
+    version: version::Cluster,
+    next_plan: u64,
+    cache_floor: u64,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    holds: BTreeMap<String, Hold>,
+    /// The labels of each node that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
+    #[serde(default, skip_serializing_if = "Distribution::is_default")]
+    distribution: Distribution,
+}
+
+/// Returns the operator-managed state as encoded key-value rows.
+pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
+    let mut settings = Settings {
+        holds: BTreeMap::new(),
+        labels: BTreeMap::new(),
+        cluster: state.head.cluster.clone(),
+        version: state.head.version,
+        next_plan: state.head.plans_created,
+        cache_floor: state.head.cache_floor,
+        distribution: state.head.distribution,
+    };
+    // Members at cluster version 1 leave these out of the digest.
+    if state.head.version >= version::Cluster::SECOND {
+        settings.holds.clone_from(&state.head.holds);
+        settings.labels.clone_from(&state.head.restored_labels);
+        let labelled = state.nodes.values().filter(|node| !node.labels.is_empty());
+        settings
+            .labels
+            .extend(labelled.map(|node| (node.name.clone(), node.labels.clone())));
+    }
+    let mut rows = vec![(SETTINGS_KEY.as_bytes().to_vec(), encode(&settings)?)];
+    let tables = state.tables().into_iter();
+    for table in tables.filter(|table| MANAGED_KINDS.contains(&table.kind())) {
+        rows.extend(table.all()?);
+    }
+    Ok(rows)
+}
+
+/// Returns the digest that a member signs for a state snapshot. It is equal on all members at the
+/// same entry.
+pub fn digest(state: &State) -> Result<Digest, RowError> {
+    Ok(persistence::digest_of(rows(state)?))
+}
+
+/// Returns the cluster version of the cluster that wrote a backup, if its rows record one.
+pub fn cluster_version<'a>(
+    mut rows: impl Iterator<Item = (&'a str, &'a [u8])>,
+) -> Option<version::Cluster> {
+    let (_, settings) = rows.find(|(key, _)| *key == SETTINGS_KEY)?;
+    persistence::cluster_version(SETTINGS_KEY, settings).ok()
+}
+
+/// Imports the rows of another cluster's backup.
+///
+/// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
+/// journal has the history of its plans.
+pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
+    let is_settings = |(key, _): &&Stored| key == SETTINGS_KEY.as_bytes();
+    let settings = rows.iter().find(is_settings);
+    let (_, settings) = settings.ok_or(RowError::MissingSettings)?;
+    let settings: Settings = decode(SETTINGS_KEY, settings)?;
+    let table_rows = rows.iter().filter(|row| !is_settings(row));
+    let backup_state = persistence::restore(table_rows.cloned())?;
+    if let (Some(current), Some(cluster)) = (&mut state.head.cluster, settings.cluster) {
+        current.settings = cluster.settings;
+    }
+    state.head.plans_created = state.head.plans_created.max(settings.next_plan);
+    state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
+    if state.head.version >= version::Cluster::THIRD && !settings.distribution.is_default() {
+        state.head.distribution = settings.distribution;
+    }
+    state.head.holds.extend(settings.holds);
+    for (name, labels) in settings.labels {
+        match state.node_mut(&name) {
+            Ok(node) => node.labels.extend(labels),
+            Err(_) => drop(state.head.restored_labels.insert(name, labels)),
+        }
+    }
+    // A join token was issued for a host of the old cluster.
+    let is_access_token = |token: &&Token| token.permission != Permission::Join;
+    insert_missing(
+        &mut state.tokens,
+        backup_state.tokens.values().filter(is_access_token),
+    );
+    insert_missing(&mut state.repositories, backup_state.repositories.values());
+    insert_missing(&mut state.quarantine, backup_state.quarantine.values());
+    insert_missing(&mut state.scopes, backup_state.scopes.values());
+    insert_missing(&mut state.floors, backup_state.floors.values());
+    Ok(())
+}
+
+/// Inserts the rows whose keys are not in the table yet.
+fn insert_missing<'a, R: Row + 'a>(table: &mut Table<R>, rows: impl Iterator<Item = &'a R>) {
+    for row in rows {
+        if !table.contains_key(&row.key()) {
+            table.insert(row.clone());
+        }
+    }
+}

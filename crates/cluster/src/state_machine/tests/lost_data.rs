@@ -1,0 +1,203 @@
+//! Tests the record of lost data, its acknowledgement, and plans that restore a copy.
+
+use aegis_updates_model::base::limits::LOSSES_MAX;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::data::status::{LossCause, LostData};
+use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
+use aegis_updates_model::plans::approval::maintenance_statement;
+use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
+use aegis_updates_model::plans::plan::Status;
+use aegis_updates_model::plans::spec::{InvalidRestore, Kind, Spec};
+use aegis_updates_model::plans::strategy::Strategy;
+
+use crate::journal::fact::Fact;
+use crate::state_machine::commands::{AcknowledgeLoss, Command, ResumePlan, RollBackPlan};
+use crate::state_machine::data_checks;
+use crate::state_machine::refusal::Refusal;
+use crate::state_machine::state::Reply;
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, old_binary, release, spec};
+
+fn loss(model: &str, records: Option<u64>) -> LostData {
+    LostData {
+        model: model.to_owned(),
+        records,
+        cause: LossCause::Restart,
+    }
+}
+
+fn report(cluster: &mut TestCluster, loss: LostData) -> Result<Reply, Refusal> {
+    cluster.report(2, Report::Noticed(Notice::DataLost(loss)))
+}
+
+fn at_version(mut cluster: TestCluster, version: Cluster) -> TestCluster {
+    cluster.state.head.version = version;
+    cluster
+}
+
+fn rolling() -> TestCluster {
+    at_version(TestCluster::rolling(3, Strategy::default()), Cluster::THIRD)
+}
+
+fn restore() -> Spec {
+    Spec {
+        release: None,
+        nodes: Some([name(2)].into()),
+        data: DataPolicy {
+            accept_loss: ["sql".to_owned()].into(),
+            restore_copy: Some(CopyId::numbered(3)),
+            ..DataPolicy::default()
+        },
+        ..spec(Strategy::default())
+    }
+}
+
+#[test]
+fn loss_pauses_the_update_and_lasts_until_acknowledged() {
+    let mut cluster = rolling();
+    let (node, loss) = (name(2), loss("vault", Some(23)));
+    report(&mut cluster, loss.clone()).unwrap();
+    let losses = vec![loss.clone()];
+    assert_eq!(cluster.facts[0], Fact::DataLost { node, loss });
+    assert_eq!(cluster.node(2).losses, losses);
+    assert!(matches!(cluster.status(), Status::Paused { .. }));
+
+    let acknowledge = || AcknowledgeLoss { node: name(2) }.into();
+    assert_eq!(cluster.apply_as_operator(acknowledge()), Ok(Reply::Done));
+    let node = name(2);
+    assert_eq!(cluster.facts, [Fact::LossAcknowledged { node, losses }]);
+    assert!(cluster.node(2).losses.is_empty());
+    assert!(matches!(cluster.status(), Status::Paused { .. }));
+    assert_eq!(
+        cluster.apply_as_operator(acknowledge()),
+        Ok(Reply::Unchanged)
+    );
+}
+
+#[test]
+fn loss_does_not_pause_a_rollback() {
+    let mut cluster = rolling();
+    cluster.update(2);
+    let rollback = RollBackPlan {
+        plan: PLAN,
+        nodes: None,
+        data: DataPolicy::default(),
+    };
+    cluster.apply_as_operator(rollback.into()).unwrap();
+    report(&mut cluster, loss("vault", None)).unwrap();
+    assert_eq!(cluster.status(), Status::RollingBack);
+    assert_eq!(cluster.node(2).losses.len(), 1);
+}
+
+#[test]
+fn losses_are_merged_and_bounded() {
+    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+    for (records, total) in [(Some(2), Some(2)), (Some(3), Some(5)), (None, None)] {
+        report(&mut cluster, loss("vault", records)).unwrap();
+        assert_eq!(cluster.node(2).losses, [loss("vault", total)]);
+    }
+    for number in 0..2 * LOSSES_MAX {
+        report(&mut cluster, loss(&format!("{number:x<999}"), None)).unwrap();
+        assert!(matches!(cluster.facts[..], [Fact::DataLost { .. }]));
+    }
+    let losses = &cluster.node(2).losses;
+    assert_eq!(losses.len(), LOSSES_MAX);
+    assert!(losses.iter().all(|loss| loss.model.len() <= 40));
+}
+
+#[test]
+fn new_entries_need_version_three() {
+    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::SECOND);
+    let refused = Err(Refusal::ClusterVersion {
+        asked: Cluster::THIRD,
+        current: Cluster::SECOND,
+    });
+    assert_eq!(report(&mut cluster, loss("vault", None)), refused);
+    for command in [AcknowledgeLoss { node: name(2) }.into(), restore().into()] {
+        assert_eq!(cluster.apply_as_operator(command), refused);
+    }
+}
+
+#[test]
+fn restore_needs_a_restart_of_one_node_and_a_model() {
+    let check = |change: fn(&mut Spec)| {
+        let mut spec = restore();
+        change(&mut spec);
+        spec.check_restore().err()
+    };
+    assert_eq!(check(|_| {}), None);
+    let not_a_restart = Some(InvalidRestore::NotARestart);
+    assert_eq!(check(|it| it.release = Some(release())), not_a_restart);
+    assert_eq!(check(|it| it.data.rehearse_only = true), not_a_restart);
+    assert_eq!(
+        check(|it| it.nodes = None),
+        Some(InvalidRestore::NotOneNode)
+    );
+    let no_model = Some(InvalidRestore::NoModel);
+    assert_eq!(check(|it| it.data.accept_loss.clear()), no_model);
+}
+
+#[test]
+fn restore_reaches_the_host_but_not_the_rollback() {
+    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+    cluster.apply_as_operator(restore().into()).unwrap();
+    cluster.apply_as_operator(execute()).unwrap();
+    let intent = cluster.node(2).intent.clone().unwrap();
+    assert_eq!(intent.data_policy, Some(restore().data));
+    for is_manual in [false, true] {
+        cluster.plan().is_manual_rollback = is_manual;
+        let policy = data_checks::policy(cluster.plan(), &name(2), true).unwrap();
+        assert!(policy.restore_copy.is_none() && policy.accept_loss.is_empty());
+    }
+}
+
+#[test]
+fn restore_needs_approval_of_the_copy_and_the_models() {
+    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+    let settings = &mut cluster.state.head.cluster.as_mut().unwrap().settings;
+    settings.approvals = 1;
+    cluster.apply_as_operator(restore().into()).unwrap();
+    let result = cluster.apply_as_operator(execute());
+    assert!(matches!(result, Err(Refusal::NotApproved { .. })));
+
+    let statement = |data| maintenance_statement("c", PLAN, 1, Kind::Restart, &[], Some(&data));
+    let mut data = restore().data;
+    assert!(statement(data.clone()).ends_with("restart\naccept-loss sql\nrestore-copy c-3\n"));
+    data.restore_copy = None;
+    assert!(statement(data).ends_with("action restart\n"));
+}
+
+#[test]
+fn review_pauses_once_after_the_last_rehearsal_and_only_if_needed() {
+    let mut reviewed = spec(Strategy::default());
+    reviewed.data.review = Some(RehearsalReview::Requested);
+    let create = || Command::CreatePlan(reviewed.clone());
+    let mut older = at_version(TestCluster::with_nodes(3), Cluster::SECOND);
+    assert!(older.apply_as_operator(create()).is_err());
+    for is_needed in [false, true] {
+        let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+        cluster.apply_as_operator(create()).unwrap();
+        cluster.apply_as_operator(execute()).unwrap();
+        for number in 1..=3 {
+            let rollback_target = old_binary();
+            cluster
+                .report(number, Report::Preflight { rollback_target })
+                .unwrap();
+            let (notes, pause) = (Vec::new(), is_needed && number == 1);
+            cluster
+                .report(number, Report::Data { notes, pause })
+                .unwrap();
+            assert_eq!(cluster.status(), Status::InProgress);
+            cluster
+                .report_result(number, IntentResult::Staged, false)
+                .unwrap();
+        }
+        assert_eq!(matches!(cluster.status(), Status::Paused { .. }), is_needed);
+        let resume = ResumePlan {
+            plan: PLAN,
+            direction: None,
+        };
+        cluster.apply_as_operator(resume.into()).unwrap();
+        assert_eq!(cluster.status(), Status::InProgress);
+    }
+}

@@ -1,0 +1,258 @@
+//! Reads and writes the secrets of an Aegis server. Up to 0.3.0, each start generates a new master
+//! key, which makes the stored secrets unreadable. No error here has a secret's name or value.
+
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_model::data::reading::Items;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::plans::version::is_below;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Aegis;
+use super::count::{bad_response, encode_path_segment};
+use super::transport::Endpoint;
+
+pub const VAULT_MODEL: &str = "vault";
+pub const TRANSIT_KEYS: &str = "transit keys";
+const CONCURRENT_READS: usize = 8;
+const SECRETS_PATH: &str = "/api/v1/vault/secrets";
+/// `{"secrets":{}}`, with the nonce and the tag of its encryption.
+const EMPTY_VAULT_BYTES: u64 = 42;
+
+/// Values by name. It has no `Debug`, so that it cannot be logged.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Secrets(pub BTreeMap<String, String>);
+
+#[derive(Deserialize)]
+pub struct VaultStatus {
+    #[serde(default)]
+    pub sealed: bool,
+    pub secret_count: u64,
+    #[serde(default)]
+    pub transit_key_count: u64,
+}
+
+impl VaultStatus {
+    pub(super) fn items(&self) -> Items {
+        let counts = [
+            (VAULT_MODEL, self.secret_count),
+            (TRANSIT_KEYS, self.transit_key_count),
+        ];
+        counts.map(|(item, count)| (item.to_owned(), count)).into()
+    }
+}
+
+/// Returns when the vault's files were last written, unless they are empty. `inspect` reads the
+/// metadata of a path in the data directory.
+pub fn written_unix_ms<E>(
+    inspect: impl Fn(&Path) -> Result<Option<Metadata>, E>,
+) -> Result<Option<u64>, E> {
+    let files = [
+        inspect(Path::new("vault/vault.dat"))?,
+        inspect(Path::new("vault/transit.dat"))?,
+    ];
+    let used = files
+        .iter()
+        .flatten()
+        .filter(|it| it.len() > EMPTY_VAULT_BYTES);
+    // If the disk is full, Aegis acknowledges a write that has only created this file.
+    let unfinished = inspect(Path::new("vault/vault.tmp"))?;
+    Ok(used
+        .chain(&unfinished)
+        .map(|it| (it.mtime() * 1000 + it.mtime_nsec() / 1_000_000).cast_unsigned())
+        .max())
+}
+
+impl Aegis {
+    pub async fn vault_status(&self) -> Result<VaultStatus, Unknown> {
+        let status = self.call(Method::GET, "/api/v1/vault/status", None).await?;
+        serde_json::from_value(status)
+            .map_err(|_| bad_response("the response has no secret_count".to_owned()))
+    }
+
+    /// Whether the vault holds anything. A vault that has started sealed does not reveal that.
+    pub async fn has_secrets(&self) -> Result<bool, Unknown> {
+        let status = self.vault_status().await?;
+        match status.secret_count + status.transit_key_count {
+            0 if status.sealed => Err(Unknown::sealed()),
+            count => Ok(count > 0),
+        }
+    }
+
+    /// Whether the next process finds the secrets in the files, even if it must be unsealed first.
+    pub async fn keeps_secrets(&self, launch: &Launch, data_dir: Option<&Path>) -> bool {
+        let has_key = |it: &Path| {
+            launch.environment.contains_key("AEGIS_VAULT_PASSPHRASE")
+                || it.join("vault/vault.key").exists()
+        };
+        data_dir.is_some_and(has_key)
+            && self
+                .call(Method::GET, "/health", None)
+                .await
+                .is_ok_and(|it| {
+                    it["version"]
+                        .as_str()
+                        .is_some_and(|it| !is_below(it, "0.3.1"))
+                })
+    }
+
+    /// Reads up to `limit` secrets.
+    pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, Unknown> {
+        // The import will have to log in.
+        self.forget_session();
+        let mut secrets = Secrets::default();
+        let mut unread = Vec::new();
+        let mut names = self.list_secrets().await?;
+        names.truncate(limit);
+        for (value, name) in self.read_each(&names).await?.into_iter().zip(names) {
+            match value {
+                Some(value) => drop(secrets.0.insert(name, value)),
+                None => unread.push(name),
+            }
+        }
+        // Aegis responds with 404 to any failure, and not only for a secret that was just deleted.
+        if !unread.is_empty()
+            && self
+                .list_secrets()
+                .await?
+                .iter()
+                .any(|it| unread.contains(it))
+        {
+            return Err(bad_response(
+                "the vault does not return a secret that it lists".to_owned(),
+            ));
+        }
+        Ok(secrets)
+    }
+
+    /// Writes the secrets that the server lacks, and reads them back. Unless it `is_fenced`, a client may
+    /// add any of them meanwhile. Returns those for which the server already has another value.
+    pub async fn import_secrets(
+        &self,
+        secrets: &Secrets,
+        is_fenced: impl Fn() -> bool,
+    ) -> Result<Secrets, Unknown> {
+        let status = self.vault_status().await?;
+        if status.sealed {
+            return Err(Unknown::sealed());
+        }
+        let (mut has_only_ours, mut written) = (status.secret_count == 0, Vec::new());
+        let mut replaced = Secrets::default();
+        let endpoint = self.batch_endpoint();
+        // Simultaneous writes would share the vault's temporary file.
+        for (name, value) in &secrets.0 {
+            has_only_ours &= is_fenced();
+            let current = if has_only_ours {
+                None
+            } else {
+                self.read_secret(&endpoint, name).await?
+            };
+            if current.is_none() {
+                self.write_secret(&endpoint, name, value).await?;
+                written.push(name.clone());
+            } else if current.as_ref() != Some(value) {
+                replaced.0.insert(name.clone(), value.clone());
+            }
+        }
+        match self.read_each(&written).await?.contains(&None) {
+            true => Err(bad_response(
+                "the vault does not keep an imported secret".to_owned(),
+            )),
+            false => Ok(replaced),
+        }
+    }
+
+    pub async fn write_secret(
+        &self,
+        endpoint: &Endpoint,
+        name: &str,
+        value: &str,
+    ) -> Result<(), Unknown> {
+        let body = json!({ "value": value });
+        self.call_secret(endpoint, Method::PUT, name, Some(&body))
+            .await
+            .map(drop)
+    }
+
+    pub async fn read_each(&self, names: &[String]) -> Result<Vec<Option<String>>, Unknown> {
+        let endpoint = self.batch_endpoint();
+        let reads =
+            stream::iter(0..names.len()).map(|index| self.read_secret(&endpoint, &names[index]));
+        reads.buffered(CONCURRENT_READS).try_collect().await
+    }
+
+    pub async fn list_secrets(&self) -> Result<Vec<String>, Unknown> {
+        let list = self.call(Method::GET, SECRETS_PATH, None).await?;
+        Vec::deserialize(&list["keys"])
+            .map_err(|_| bad_response("the vault does not list its secrets".to_owned()))
+    }
+
+    async fn read_secret(
+        &self,
+        endpoint: &Endpoint,
+        name: &str,
+    ) -> Result<Option<String>, Unknown> {
+        match self.call_secret(endpoint, Method::GET, name, None).await {
+            Err(Unknown::NotCountable) => Ok(None),
+            secret => Ok(secret?["value"].as_str().map(str::to_owned)),
+        }
+    }
+
+    async fn call_secret(
+        &self,
+        endpoint: &Endpoint,
+        method: Method,
+        name: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Unknown> {
+        let path = format!("{SECRETS_PATH}/{}", encode_path_segment(name));
+        let response = async {
+            if method != Method::GET {
+                return self.call_at(endpoint, method, &path, body).await;
+            }
+            // A secret can exceed the limit for short responses.
+            let bytes = self.stream_at(endpoint, &path).await?.bytes().await;
+            let bytes = bytes.map_err(|_| Unknown::failed("the vault's response is incomplete"))?;
+            serde_json::from_slice(&bytes)
+                .map_err(|_| bad_response("the vault's response is not JSON".to_owned()))
+        };
+        response.await.map_err(|mut why| {
+            if let Unknown::NoResponse { detail } | Unknown::BadResponse { detail } = &mut why {
+                *detail = detail.replace(&path, SECRETS_PATH);
+            }
+            why
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use super::*;
+
+    #[test]
+    fn empty_vault_has_no_time_of_writing() {
+        let file = tempfile::tempfile().unwrap();
+        for (bytes, expected) in [(42, None), (300, Some(100_250))] {
+            file.set_len(bytes).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_millis(100_250))
+                .unwrap();
+            assert_eq!(
+                written_unix_ms(|path| path
+                    .ends_with("vault.dat")
+                    .then(|| file.metadata())
+                    .transpose())
+                .unwrap(),
+                expected
+            );
+        }
+    }
+}

@@ -1,0 +1,5 @@
+//! The database as a host sees it: `adapter` uses its API and reads its files, and `copies` saves and
+//! restores its data directory.
+
+pub mod adapter;
+pub mod copies;

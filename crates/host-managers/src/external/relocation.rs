@@ -1,0 +1,85 @@
+//! Finds what the service lacks for a planned restart. `process::relocation` describes the move off a
+//! shared binary.
+
+use aegis_updates_host_os::storage::files;
+
+use super::ExternalManager;
+use crate::error::Error;
+use crate::service::backend::ServiceStatus;
+use crate::service::change::{ServiceChange, ServiceNeeds};
+use crate::service::pm2;
+use crate::service::relocation::{Relocation, describe_unmovable};
+use crate::service::systemd::stop_guard::StopGuard;
+use crate::stop::StopSignal;
+
+impl ExternalManager {
+    pub(super) async fn find_needs(&self) -> Result<ServiceNeeds, Error> {
+        let Some(service) = self.backend.relocation() else {
+            return Ok(ServiceNeeds::default());
+        };
+        let status = self.known_status().await?;
+        Ok(ServiceNeeds {
+            starts_shared: self.starts_shared(&status),
+            stops_through_manager: !status.auto_restart,
+            stop_guard: self.stop_guard(&service, &status),
+            relocation: self.must_move(&service, &status).await?.then_some(service),
+        })
+    }
+
+    fn stop_guard(&self, service: &Relocation, status: &ServiceStatus) -> Option<ServiceChange> {
+        let (Relocation::Systemd { unit }, Some(guard)) = (service, status.missing_guard) else {
+            return None;
+        };
+        // A stop through systemd would bypass the configured hook or signal.
+        let method = &self.stop_method;
+        let is_custom = !method.command.is_empty() || method.signal != StopSignal::default();
+        let guard = match is_custom && status.auto_restart {
+            true => StopGuard::StartCondition,
+            false => guard,
+        };
+        let unit = unit.clone();
+        Some(ServiceChange::GuardStop { unit, guard })
+    }
+
+    async fn must_move(&self, service: &Relocation, status: &ServiceStatus) -> Result<bool, Error> {
+        if self.install.shared().is_none() {
+            return Ok(false);
+        }
+        let program = status.program.as_deref();
+        match service.clone() {
+            _ if self.starts_shared(status) => Ok(true),
+            _ if !program.is_some_and(|program| self.install.is_own(program)) => {
+                let (cause, own) = (
+                    describe_unmovable(program),
+                    self.install.program().display(),
+                );
+                Err(Error::manager(
+                    self.backend.name(),
+                    format!("{cause}; make the service start {own}"),
+                ))
+            }
+            Relocation::Systemd { .. } => Ok(false),
+            Relocation::Pm2 { name, home } => {
+                let install = self.install.clone();
+                let is_saved = move || pm2::dump::has_left_shared(&home, &name, &install);
+                Ok(!files::run_blocking(is_saved).await)
+            }
+        }
+    }
+
+    pub(super) async fn find_unsaved_start(&self) -> Option<ServiceChange> {
+        let Relocation::Pm2 { name, home } = self.backend.relocation()? else {
+            return None;
+        };
+        let app = pm2::App { name, home };
+        files::run_blocking(move || {
+            pm2::dump::is_saved_as_stopped(&app).then_some(ServiceChange::SaveStart(app))
+        })
+        .await
+    }
+
+    pub(super) fn starts_shared(&self, status: &ServiceStatus) -> bool {
+        let program = status.program.as_deref();
+        program.is_some_and(|program| self.install.is_shared(program))
+    }
+}

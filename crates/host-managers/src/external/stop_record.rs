@@ -1,0 +1,119 @@
+//! Records which process was asked to stop. The record survives a daemon restart and prevents a
+//! second signal, which could interrupt the database while it saves its data.
+//!
+//! The record precedes the request, and is confirmed after it. A daemon that dies in between may never
+//! have sent the request, so its successor must not simply wait for the exit.
+
+#[cfg(test)]
+mod released_files;
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::system::boot_clock;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+
+pub(super) struct StopRecord(PathBuf);
+
+#[derive(Serialize, Deserialize)]
+struct Request {
+    #[serde(flatten)]
+    process: ProcessIdentity,
+    /// When the stop times out, on the boot-time clock.
+    #[serde(default)]
+    deadline_ms: u64,
+    /// Set until the request is known to have been sent.
+    unconfirmed: Option<StopKind>,
+}
+
+/// What follows the exit. The two kinds can reach the database as different signals, so one never
+/// repeats the other.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum StopKind {
+    StayDown,
+    Restart,
+}
+
+impl StopKind {
+    pub(super) const fn new(stays_down: bool) -> Self {
+        if stays_down {
+            Self::StayDown
+        } else {
+            Self::Restart
+        }
+    }
+}
+
+impl StopRecord {
+    pub(super) fn new(data_dir: &Path) -> Self {
+        Self(data_dir.join("told-to-end.json"))
+    }
+
+    /// Returns the process that was last asked to stop.
+    pub(super) async fn process(&self) -> Option<ProcessIdentity> {
+        Some(self.read().await?.process)
+    }
+
+    pub(super) async fn unconfirmed(&self) -> Option<StopKind> {
+        self.read().await?.unconfirmed
+    }
+
+    /// Records a request. Released builds ignore `unconfirmed`, and wait for the timeout.
+    pub(super) async fn write(
+        &self,
+        process: ProcessIdentity,
+        timeout: Duration,
+        unconfirmed: Option<StopKind>,
+    ) -> Result<(), Error> {
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        let request = Request {
+            process,
+            deadline_ms: boot_clock::now_ms().saturating_add(timeout_ms),
+            unconfirmed,
+        };
+        let path = self.0.clone();
+        let written = files::run_blocking(move || json_file::write(&path, &request));
+        written.await.map_err(Error::Io)
+    }
+
+    pub(super) async fn remove(&self) -> Result<(), Error> {
+        let path = self.0.clone();
+        let removed = files::run_blocking(move || files::remove_durably(&path));
+        removed.await.map_err(Error::Io)
+    }
+
+    pub(super) async fn remove_if_overdue(&self) -> Result<(), Error> {
+        match self.read().await {
+            Some(request) if request.deadline_ms <= boot_clock::now_ms() => self.remove().await,
+            _ => Ok(()),
+        }
+    }
+
+    async fn read(&self) -> Option<Request> {
+        let path = self.0.clone();
+        let read = files::run_blocking(move || json_file::read(&path));
+        read.await.ok()?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn record_is_compatible_with_a_bare_identity() {
+        let directory = tempfile::tempdir().unwrap();
+        let record = StopRecord::new(directory.path());
+        let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
+        json_file::write(&record.0, &process).unwrap();
+        assert_eq!(record.process().await, Some(process));
+        record.write(process, Duration::MAX, None).await.unwrap();
+        let bare = json_file::read::<ProcessIdentity>(&record.0).unwrap();
+        assert_eq!(bare, Some(process));
+    }
+}

@@ -1,0 +1,237 @@
+//! Returns the database's service to the operator when a node leaves, or the package is removed (R21).
+//!
+//! It restarts nothing, and changes only what makes no difference to the next start. The rest is
+//! returned as steps, after which an upgrade by hand works as it did before the adoption.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::installation::{private_link, start_lock};
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::shell::shell_quote;
+
+use crate::service::change::ChangeError;
+use crate::service::detect::{DetectedManager, detect_manager};
+use crate::service::pm2::ecosystem::EcosystemFile;
+use crate::service::pm2::{App, Recreation, pm2_shell_command, saved_entry};
+use crate::service::relocation::Relocation;
+use crate::service::systemd::drop_in::DropIn;
+use crate::service::systemd::{Systemd, program};
+
+/// Something that the operator still has to do.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Step {
+    Unlock(PathBuf),
+    /// Holds the command.
+    Start(String),
+    CheckShared {
+        own: PathBuf,
+        shared: PathBuf,
+    },
+    RemoveBind(PathBuf),
+    RemoveProgram(PathBuf),
+    EditUnit {
+        unit: String,
+        shared: PathBuf,
+    },
+    RecreateApplication {
+        command: Box<Recreation>,
+        shared: PathBuf,
+    },
+    ResetKillTimeout(Box<Recreation>),
+    KeepLink,
+    DeleteCopy(PathBuf),
+}
+
+/// Removes this tool's settings from the service where that is safe. The node's daemon must not be
+/// running. It is safe to repeat, and its file operations block.
+pub async fn run(
+    service: Option<Relocation>,
+    ecosystem: Option<EcosystemFile>,
+    install: &Install,
+) -> Result<Vec<Step>, ChangeError> {
+    let own = install.program().to_owned();
+    let is_locked = start_lock::is_locked(install);
+    let mut steps = Vec::from_iter(is_locked.then(|| Step::Unlock(own.clone())));
+    let Some(service) = service else {
+        return Ok(steps);
+    };
+    let processes = processes_of(&service, install);
+    // Under the lock, a process may still be finishing its save.
+    if is_locked || processes.is_empty() {
+        steps.push(Step::Start(start_command(&service)));
+    }
+    if let Relocation::Systemd { unit } = &service {
+        Systemd::new(unit).remove_stop_guard().await?;
+    }
+    let Some(shared) = install.shared() else {
+        return Ok(steps);
+    };
+    let is_equal = is_one_binary(&own, shared, &processes);
+    let can_use_shared = is_equal && !is_locked;
+    let moves = match service {
+        Relocation::Systemd { unit } => {
+            let systemd = Systemd::new(&unit);
+            if can_use_shared {
+                systemd.remove(DropIn::Bind).await?;
+            }
+            unit_steps(systemd.unit, install, shared)
+        }
+        Relocation::Pm2 { name, home } => {
+            let app = App { name, home };
+            // If PM2 is not running or its list cannot be edited, it may still name the copy.
+            let loaded = saved_entry::restore(&app, install).await.ok();
+            let names_copy = !loaded.as_ref().is_some_and(|it| it.starts_shared(install));
+            let mut command = Box::new(Recreation::for_upgrade(app, ecosystem, install).await);
+            // The file's path can lead through a link that the operator moves to each release.
+            let declared = command.script().filter(|it| install.is_shared(it));
+            let target = declared.unwrap_or(shared).to_owned();
+            if can_use_shared && !private_link::exists(install) {
+                private_link::create(&own, &target)?;
+            }
+            if private_link::exists(install) {
+                let has_long_timeout = loaded.is_some_and(|it| it.has_overwritten_timeout());
+                steps.extend(has_long_timeout.then_some(Step::ResetKillTimeout(command)));
+                steps.push(Step::KeepLink);
+                return Ok(steps);
+            }
+            if !is_equal && let Ok(digest) = DigestCache::default().hash_path(shared) {
+                command.require_upgrade(target, digest);
+            }
+            let shared = shared.into();
+            Vec::from_iter(names_copy.then_some(Step::RecreateApplication { command, shared }))
+        }
+    };
+    if !is_equal && !moves.is_empty() {
+        let (own, shared) = (own.clone(), shared.into());
+        steps.push(Step::CheckShared { own, shared });
+    }
+    steps.extend(moves);
+    steps.push(Step::DeleteCopy(own));
+    Ok(steps)
+}
+
+/// Returns the processes that run the node's own binary, and those of its service that run the shared one.
+fn processes_of(service: &Relocation, install: &Install) -> Vec<u32> {
+    let belongs_to_service = |pid: u32| match service {
+        // Unlike the process's parent, this variable outlasts PM2's daemon.
+        Relocation::Pm2 { name, .. } => {
+            proc::environment(pid).is_some_and(|it| it.get("name") == Some(name))
+        }
+        Relocation::Systemd { unit } => matches!(
+            detect_manager(pid),
+            DetectedManager::Systemd { unit: found } | DetectedManager::InsideUnit { unit: found }
+                if found.trim_end_matches(".service") == unit.trim_end_matches(".service")
+        ),
+    };
+    // Behind a link, the node's own path is the shared one.
+    let may_be_other = |pid: u32| private_link::exists(install) || proc::runs_shared(pid, install);
+    let is_of_node = |pid: u32| !may_be_other(pid) || belongs_to_service(pid);
+    let paths = install.executable_paths();
+    let pids = proc::processes().into_iter().flatten();
+    pids.filter(|pid| proc::is_executing(*pid, &paths) && is_of_node(*pid))
+        .collect()
+}
+
+/// Whether the private copy is known to equal the shared file, and the binary of each process.
+fn is_one_binary(own: &Path, shared: &Path, processes: &[u32]) -> bool {
+    let digests = DigestCache::default();
+    let Ok(expected) = digests.hash_path(own) else {
+        return false;
+    };
+    let runs_it = |pid: &u32| {
+        let digest = proc::open_executable(*pid).and_then(|it| digests.hash_file(&it));
+        digest.is_ok_and(|it| it == expected)
+    };
+    digests.hash_path(shared).is_ok_and(|it| it == expected) && processes.iter().all(runs_it)
+}
+
+fn start_command(service: &Relocation) -> String {
+    match service {
+        Relocation::Pm2 { name, home } => {
+            format!("{} restart {}", pm2_shell_command(home), shell_quote(name))
+        }
+        Relocation::Systemd { unit } => format!("systemctl restart {}", shell_quote(unit)),
+    }
+}
+
+fn unit_steps(unit: String, install: &Install, shared: &Path) -> Vec<Step> {
+    let existing = |drop_in: DropIn| Some(drop_in.path(&unit)).filter(|path| path.exists());
+    let mut steps = Vec::from_iter(existing(DropIn::Bind).map(Step::RemoveBind));
+    if let Some(path) = existing(DropIn::Program) {
+        steps.push(Step::RemoveProgram(path));
+    } else if program::query(&unit).is_some_and(|it| install.is_own(&it)) {
+        let shared = shared.into();
+        steps.push(Step::EditUnit { unit, shared });
+    }
+    steps
+}
+
+/// Commands are indented, so that they are never wrapped.
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let quote = |path: &Path| shell_quote(&path.to_string_lossy());
+        match self {
+            Self::Unlock(own) => write!(
+                f,
+                "An unfinished update has locked the binary. If the data matches it, allow it to start:\n  chmod +x {}",
+                quote(own)
+            ),
+            Self::Start(command) => write!(f, "If the database is not running, start it:\n  {command}"),
+            Self::CheckShared { own, shared } => write!(
+                f,
+                "{} differs from this node's binary, {}. Make sure that it is the same version or a newer one, because \
+                 an older one can lose data.",
+                shared.display(),
+                own.display()
+            ),
+            Self::RemoveBind(path) => write!(
+                f,
+                "Let the unit start the shared binary again:\n  rm {} && systemctl daemon-reload",
+                quote(path)
+            ),
+            Self::RemoveProgram(path) => write!(
+                f,
+                "A drop-in overrides the unit's ExecStart=. Copy any arguments that you changed there to the unit, \
+                 and remove it:\n  rm {} && systemctl daemon-reload",
+                quote(path)
+            ),
+            Self::EditUnit { unit, shared } => write!(
+                f,
+                "Set the program in ExecStart= of {unit} to {}, and run `systemctl daemon-reload`.",
+                shared.display()
+            ),
+            Self::RecreateApplication { command, shared } => write!(
+                f,
+                "PM2 starts this node's private copy. At your next upgrade of {}, run this{} instead of `pm2 restart`. \
+                 Without its `pm2 save`, a reboot starts the old copy on the new data. Save the secrets first: any restart or \
+                 reboot can now erase the vault.\n  {command}",
+                shared.display(),
+                command.conditions()
+            ),
+            Self::ResetKillTimeout(command) => write!(
+                f,
+                "An earlier release raised PM2's kill_timeout to five minutes. For the node's next restart, run this{} \
+                 instead of `pm2 restart`. Save the secrets first: any restart or reboot can now erase the vault.\n  {command}",
+                command.conditions()
+            ),
+            // These sentences serve all of a host's nodes.
+            Self::KeepLink => f.write_str(
+                "Upgrade the shared binary as you did before. PM2 may start it through a link in /opt/aegis-updates/NODE, \
+                 so keep that link until you have started the application from its ecosystem file and run `pm2 save`.",
+            ),
+            Self::DeleteCopy(own) if own.starts_with("/opt/aegis-updates") => f.write_str(
+                "The node's private copy in /opt/aegis-updates/NODE was kept. Delete it last.",
+            ),
+            Self::DeleteCopy(own) => write!(
+                f,
+                "The private copy in {} was kept. Delete it last.",
+                files::parent(own).display()
+            ),
+        }
+    }
+}

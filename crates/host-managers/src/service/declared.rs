@@ -1,0 +1,38 @@
+//! What a process manager would start the database with.
+
+use std::path::PathBuf;
+
+use aegis_updates_host_os::process::launch::Launch;
+
+use super::pm2::StoredApp;
+
+pub enum Declared {
+    Nothing,
+    Unit(Box<UnitStart>),
+    Pm2(Box<StoredApp>),
+}
+
+#[non_exhaustive]
+pub struct UnitStart {
+    pub unit: String,
+    pub launch: Result<Launch, Hidden>,
+    /// The unit has changed on disk, and systemd has not loaded it.
+    pub needs_reload: bool,
+    /// The `LaunchInputs` that have changed since the database started.
+    pub changed_inputs: Vec<String>,
+}
+
+/// Why the settings of the next start cannot be determined.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Hidden {
+    #[error("a wrapper starts the database")]
+    Wrapper,
+    #[error("the new ones could name a directory that the rehearsal does not isolate")]
+    UnknownFlags,
+    #[error("the daemon cannot read or parse {}", .0.display())]
+    UnreadableFile(PathBuf),
+    /// systemd would refuse the start.
+    #[error("its EnvironmentFile= {} does not exist", .0.display())]
+    MissingFile(PathBuf),
+}

@@ -1,0 +1,165 @@
+//! Finds the PM2 daemon of a home directory, and the user to run `pm2` as. All functions block.
+
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_os::system::session::{self, Owner, ResourceLimits};
+use rustix::fs::{Mode, OFlags};
+use tokio::process::Command;
+
+const PID_FILE_BYTES_MAX: u64 = 32;
+
+/// A running PM2 daemon, with the user and `PATH` to run `pm2` with.
+pub(super) struct Pm2Daemon {
+    pub pid: u32,
+    pub owner: Owner,
+    pub path: String,
+    /// Its `HOME`, from which Node.js loads modules. The parent of `PM2_HOME` could be `/tmp`.
+    pub user_home: String,
+}
+
+/// Finds the PM2 daemon for `home`, or returns `None` if none is running.
+///
+/// `pm2` loads code from around its home. It therefore runs as a user only if that user wrote the
+/// PID file, and either started PM2 with this very path or shares control of it only with root.
+pub(super) fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
+    let (pid, author) = read_pid_file(home)?;
+    let (owner, _) = proc::owner_and_file_limit(pid)?;
+    let mut variables = proc::environment(pid)?;
+    let is_its_home = variables
+        .get("PM2_HOME")
+        .is_some_and(|it| Path::new(it) == home)
+        || guarded::is_controlled_by(home, owner.user);
+    if !is_pm2(pid) || author != owner.user || !is_its_home {
+        return None;
+    }
+    let path = variables.remove("PATH")?;
+    let user_home = variables.remove("HOME").unwrap_or_else(|| "/".to_owned());
+    Some(Pm2Daemon {
+        pid,
+        owner,
+        path,
+        user_home,
+    })
+}
+
+/// Returns the PID and the file's owner. A link of either kind would have another file's owner.
+fn read_pid_file(home: &Path) -> Option<(u32, u32)> {
+    let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(home.join("pm2.pid"), flags, Mode::empty()).ok()?);
+    let metadata = file.metadata().ok();
+    let metadata = metadata.filter(|it| it.is_file() && it.nlink() == 1)?;
+    let text = io::read_to_string(file.take(PID_FILE_BYTES_MAX)).ok()?;
+    Some((text.trim().parse().ok()?, metadata.uid()))
+}
+
+/// Recognizes the PM2 daemon by its process title, such as `PM2 v5.3.0: God Daemon (/srv/.pm2)`.
+pub(crate) fn is_pm2(pid: u32) -> bool {
+    let words = proc::command_line(pid).unwrap_or_default();
+    words
+        .first()
+        .is_some_and(|title| title.starts_with("PM2 v"))
+}
+
+impl Pm2Daemon {
+    /// Returns a command that runs `pm2` or Node.js as this daemon's user.
+    pub fn command(&self, program: &Path, home: &Path) -> Command {
+        let mut command = Command::new(program);
+        command
+            .env_clear()
+            .env("PATH", &self.path)
+            .env("HOME", &self.user_home)
+            // The packaged unit forbids memory that is both writable and executable, which crashes
+            // the JIT compiler of Node.js.
+            .env("NODE_OPTIONS", "--jitless")
+            .env("PM2_HOME", home)
+            .current_dir("/");
+        let is_other_user = rustix::process::getuid().as_raw() != self.owner.user;
+        session::set_new_session(
+            &mut command,
+            ResourceLimits::default(),
+            is_other_user.then_some(&self.owner),
+        );
+        command
+    }
+
+    /// Returns a `pm2` command that cannot start another PM2 daemon.
+    ///
+    /// `pm2` starts one if this daemon exits while the command loads, as in `pm2 kill`. That daemon
+    /// would run in our unit and take the socket from the operator's. PM2 passes `PM2_NODE_OPTIONS`
+    /// to the Node.js of a new daemon, which these options end at once. The command then exits
+    /// with 0 and has done nothing, which `Pm2::run_pm2` reports as an error.
+    pub fn cli_command(&self, program: &Path, home: &Path) -> Command {
+        let mut command = self.command(program, home);
+        command.env("PM2_NODE_OPTIONS", "--eval=0");
+        command
+    }
+
+    /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
+    pub fn find_cli(&self) -> Option<PathBuf> {
+        let next_to_node = proc::executable_path(self.pid).and_then(|node| {
+            let directory = node.parent()?;
+            Some(directory.join("pm2"))
+        });
+        let on_path = self
+            .path
+            .split(':')
+            .map(|directory| Path::new(directory).join("pm2"));
+        on_path
+            .chain(next_to_node)
+            .find(|program| program.is_file())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::super::Pm2;
+    use super::*;
+
+    #[tokio::test]
+    #[ignore = "needs PM2: cargo xtask test --real"]
+    async fn command_fails_and_starts_no_daemon_after_this_one_has_exited() {
+        let program = PathBuf::from(std::env::var("TESTED_PM2").unwrap());
+        let home = tempfile::tempdir().unwrap();
+        let exited = Pm2Daemon {
+            pid: 0,
+            owner: proc::owner_and_file_limit(std::process::id()).unwrap().0,
+            path: std::env::var("PATH").unwrap(),
+            user_home: "/".to_owned(),
+        };
+        let mut stop = exited.cli_command(&program, home.path());
+        stop.args(["stop", "db"]);
+        let pm2 = Pm2::new("db".to_owned(), home.path().to_owned());
+        let result = pm2.run_pm2(stop).await;
+        let has_started = read_pid_file(home.path()).is_some();
+        if has_started {
+            let mut kill = exited.command(&program, home.path());
+            kill.arg("kill").output().await.unwrap();
+        }
+        assert!(!has_started);
+        let error = result.unwrap_err().to_string();
+        assert!(error.contains("PM2 is not running"), "{error}");
+    }
+
+    #[test]
+    fn pid_file_must_be_a_plain_file() {
+        let home = tempfile::tempdir().unwrap();
+        let [path, other] = ["pm2.pid", "other"].map(|name| home.path().join(name));
+        fs::write(&other, "7").unwrap();
+        for link in [std::os::unix::fs::symlink, fs::hard_link] {
+            link(&other, &path).unwrap();
+            assert_eq!(read_pid_file(home.path()), None);
+            fs::remove_file(&path).unwrap();
+        }
+        rustix::fs::mkfifoat(rustix::fs::CWD, &path, Mode::RWXU).unwrap();
+        assert_eq!(read_pid_file(home.path()), None);
+        fs::rename(&other, &path).unwrap();
+        assert_eq!(read_pid_file(home.path()).unwrap().0, 7);
+    }
+}

@@ -1,0 +1,541 @@
+//! Queries and controls a database that runs as a systemd unit, using `systemctl`. This is one of
+//! the backends of `ExternalManager`.
+//!
+//! `ownership` decides which processes belong to a unit, and `drift` detects changes to the unit.
+//! `setup` recognizes a start that failed before the database was executed.
+
+pub mod credentials;
+mod dependents;
+mod drift;
+pub(crate) mod drop_in;
+mod next_start;
+mod ownership;
+pub mod program;
+mod setup;
+pub(crate) mod stop_guard;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::process::Command;
+
+use self::drift::DirectProcess;
+pub use self::drift::words;
+use self::drop_in::DropIn;
+pub use self::next_start::Sight;
+pub use self::ownership::{find_rival, started_process, unit_of};
+use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::system::shell::shell_quote;
+
+use self::stop_guard::StopGuard;
+use super::backend::{ServiceBackend, ServiceState, ServiceStatus};
+use super::detect::DetectedManager;
+use super::relocation::Relocation;
+use crate::commands::run;
+use crate::error::Error;
+use crate::launch_inputs::LaunchInputs;
+use crate::service::change::ServiceChange;
+use crate::service::declared::Declared;
+
+/// The daemon creates these units again after every stop. See `stop_unit`.
+pub const SECRETS_UNIT_PREFIX: &str = "aegis-updates-secrets-";
+/// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
+const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
+const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
+    Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindPaths,BindReadOnlyPaths,DropInPaths,\
+    ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop";
+
+/// The output of `systemctl show`.
+struct Properties(BTreeMap<String, String>);
+
+impl Properties {
+    /// A property that is printed several times gets one line per value.
+    fn parse(output: &str) -> Self {
+        let mut values: BTreeMap<String, String> = BTreeMap::new();
+        for (name, value) in output.lines().filter_map(|line| line.split_once('=')) {
+            let entry = values.entry(name.to_owned());
+            entry
+                .and_modify(|earlier| *earlier = format!("{earlier}\n{value}"))
+                .or_insert_with(|| value.to_owned());
+        }
+        Self(values)
+    }
+
+    /// Returns an empty string for a missing property.
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    fn main_pid(&self) -> Option<u32> {
+        self.get("MainPID").parse().ok().filter(|pid| *pid != 0)
+    }
+
+    /// Before the main process, a wrapper or `ExecStartPre=` runs. `ExecStartPost=` delays nothing.
+    fn command_pid(&self) -> Option<u32> {
+        let control = self.get("ControlPID").parse().ok().filter(|pid| *pid != 0);
+        match self.get("SubState") {
+            "start-post" => self.main_pid(),
+            state if state.starts_with("stop") => control,
+            _ => control.or(self.main_pid()),
+        }
+    }
+
+    /// Describes how the main process ended. `ExecMainCode` is a `CLD_*` value from waitid(2).
+    fn last_exit(&self) -> Option<String> {
+        let status = self.get("ExecMainStatus");
+        match self.get("ExecMainCode") {
+            "1" => Some(format!("exit status {status}")),
+            "2" | "3" => Some(format!("signal {status}")),
+            _ => None,
+        }
+    }
+}
+
+pub struct Systemd {
+    pub unit: String,
+}
+
+impl Systemd {
+    /// Takes a unit name such as `aegis.service`. The suffix is optional.
+    pub fn new(unit: &str) -> Self {
+        let unit = if unit.contains('.') {
+            unit.to_owned()
+        } else {
+            format!("{unit}.service")
+        };
+        Self { unit }
+    }
+
+    async fn run_systemctl(&self, arguments: &[&str]) -> Result<(), Error> {
+        let mut command = systemctl();
+        command.args(arguments).arg(&self.unit);
+        run(&self.name(), command).await.map(drop)
+    }
+
+    async fn show(&self, unit: &str, properties: &str) -> Result<Properties, Error> {
+        let mut command = systemctl();
+        command.args(["show", "--property", properties, "--", unit]);
+        Ok(Properties::parse(&run(&self.name(), command).await?))
+    }
+
+    async fn properties(&self) -> Result<Properties, Error> {
+        let properties = self.show(&self.unit, PROPERTIES).await?;
+        let why = match properties.get("LoadState") {
+            "loaded" => return Ok(properties),
+            "masked" => format!("the unit is masked; run `systemctl unmask {}`", self.unit),
+            state => format!("unit not found ({state}); check `database.unit`"),
+        };
+        Err(Error::manager(self.name(), why))
+    }
+}
+
+pub fn systemctl() -> Command {
+    let mut command = Command::new("systemctl");
+    command.env("LC_ALL", "C").arg("--no-pager");
+    command
+}
+
+/// What `/proc` shows of a unit's processes.
+#[derive(Default)]
+struct UnitProcesses {
+    /// Whether any process is in the unit's control group.
+    any: bool,
+    /// The database's PID.
+    database: Option<u32>,
+    direct: Option<DirectProcess>,
+    launch_inputs: LaunchInputs,
+    setup_failure: Option<String>,
+    /// Whether this process may add a drop-in.
+    is_root: bool,
+}
+
+impl UnitProcesses {
+    /// `programs` are the paths that the database may be executing. Blocking.
+    fn read(unit: &str, properties: &Properties, programs: &[PathBuf]) -> Self {
+        let main = properties.main_pid();
+        // The database is outside the main process's tree if a script put it in the background.
+        let in_unit = || {
+            let pids = proc::processes().unwrap_or_default().into_iter();
+            pids.filter(|pid| ownership::is_in_unit(*pid, unit))
+        };
+        let database = main.and_then(|main| proc::find_in_process_tree(main, programs));
+        let database =
+            database.or_else(|| in_unit().find(|pid| proc::is_executing(*pid, programs)));
+        // `ExecStartPre=` may run the same binary, for example to check its configuration.
+        let database = database.filter(|_| properties.get("SubState") != "start-pre");
+        let direct = database.and_then(|pid| DirectProcess::read(properties, pid, programs));
+        let inputs = database.map(|pid| drift::launch_inputs(properties, pid, direct.is_some()));
+        Self {
+            any: main.or(database).or_else(|| in_unit().next()).is_some(),
+            database,
+            direct,
+            launch_inputs: inputs.unwrap_or_default(),
+            setup_failure: setup::failure(properties, programs),
+            is_root: rustix::process::geteuid().is_root(),
+        }
+    }
+}
+
+fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses) -> ServiceStatus {
+    let state = match (properties.get("ActiveState"), properties.get("SubState")) {
+        (_, "auto-restart" | "auto-restart-queued") => ServiceState::AwaitingRestart,
+        // A `Type=oneshot` unit stays active after the database that it started has exited.
+        ("active", "exited") if !processes.any && properties.get("Job").is_empty() => {
+            ServiceState::Failed
+        }
+        ("failed", _) => ServiceState::Failed,
+        ("inactive", _) => ServiceState::Stopped,
+        _ => ServiceState::Up,
+    };
+    // systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
+    let auto_restart = matches!(properties.get("Restart"), "always" | "on-success")
+        && properties.get("SubState") != "exited";
+    let is_wrapped = processes.database.is_some() && processes.database != properties.main_pid();
+    let stop_blocker = stop_blocker(unit, properties, is_wrapped);
+    let missing_guard = StopGuard::missing(unit, properties)
+        .filter(|_| stop_blocker.is_some() && processes.is_root);
+    // Without automatic restarts, every update stops the database through systemd.
+    let unsafe_restart = stop_blocker
+        .clone()
+        .filter(|_| !auto_restart && missing_guard != Some(StopGuard::LongerTimeout));
+    let changes = || processes.direct.as_ref()?.drift(unit, properties);
+    ServiceStatus {
+        pid: processes.database,
+        request_mark: None,
+        program: properties.program(),
+        unit_command: properties
+            .program()
+            .zip(drift::command_line(properties).map(str::to_owned)),
+        state,
+        auto_restart,
+        restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
+        drift: unsafe_restart.or_else(changes),
+        launch_inputs: processes.launch_inputs,
+        stop_blocker,
+        kills_early: false,
+        missing_guard,
+        restart_count: properties.get("NRestarts").parse().unwrap_or(0),
+        last_exit: properties.last_exit(),
+        is_start_pending: !properties.get("Job").is_empty(),
+        setup_failure: processes.setup_failure,
+        command_pid: properties.command_pid(),
+        stop_command_group: Some(properties.get("ControlGroup").to_owned())
+            .filter(|_| processes.database.is_some() && !properties.get("ExecStop").is_empty()),
+    }
+}
+
+/// Whether `systemctl stop` sends SIGTERM to the database.
+fn gets_signal(properties: &Properties, is_wrapped: bool) -> bool {
+    match properties.get("KillMode") {
+        "none" => false,
+        "process" | "mixed" => !is_wrapped,
+        _ => true,
+    }
+}
+
+/// Returns the settings without which `systemctl stop` would not let the database exit cleanly.
+/// `is_wrapped` is set if the database is not the unit's main process.
+fn missing_stop_settings(properties: &Properties, is_wrapped: bool) -> Vec<String> {
+    let mut settings = Vec::new();
+    if !gets_signal(properties, is_wrapped) {
+        settings.push("KillMode=control-group".to_owned());
+    }
+    let timeout = parse_time_span(properties.get("TimeoutStopUSec"));
+    if timeout.is_some_and(|it| it < MIN_STOP_TIMEOUT) {
+        settings.push(format!("TimeoutStopSec={}", MIN_STOP_TIMEOUT.as_secs()));
+    }
+    settings
+}
+
+/// Explains what the unit lacks for a clean stop, with the command that corrects it.
+fn stop_blocker(unit: &str, properties: &Properties, is_wrapped: bool) -> Option<String> {
+    let settings = missing_stop_settings(properties, is_wrapped);
+    if settings.is_empty() {
+        return None;
+    }
+    let (timeout, kill_mode) = (
+        properties.get("TimeoutStopUSec"),
+        properties.get("KillMode"),
+    );
+    let why = match gets_signal(properties, is_wrapped) {
+        false => {
+            format!("with KillMode={kill_mode}, systemd would not send SIGTERM to the database")
+        }
+        true => format!(
+            "systemd would kill the database {timeout} into a shutdown, possibly while it is saving data"
+        ),
+    };
+    let command = drop_in_command(unit, "stop", &settings.join("\n"));
+    Some(format!("{why}; run `{command}`"))
+}
+
+/// Returns a shell command that appends `[Service]` settings, one per line, to the drop-in file
+/// `name.conf` of a unit and reloads systemd.
+pub fn drop_in_command(unit: &str, name: &str, settings: &str) -> String {
+    let directory = format!("/etc/systemd/system/{unit}.d");
+    let lines: Vec<String> = settings.lines().map(shell_quote).collect();
+    format!(
+        "mkdir -p {directory} && printf '%s\\n' '[Service]' {} >> {directory}/{name}.conf && systemctl daemon-reload",
+        lines.join(" ")
+    )
+}
+
+/// Parses a systemd time span such as `1min 30s`. Returns `None` for `infinity`.
+fn parse_time_span(text: &str) -> Option<Duration> {
+    let units = [
+        ("us", 0.000_001),
+        ("ms", 0.001),
+        ("min", 60.0),
+        ("s", 1.0),
+        ("h", 3_600.0),
+        ("d", 86_400.0),
+        ("w", 604_800.0),
+    ];
+    let seconds = text.split_whitespace().map(|part| {
+        let (_, unit_seconds) = units.iter().find(|(unit, _)| {
+            let number = part.strip_suffix(unit);
+            number.is_some_and(|number| number.parse::<f64>().is_ok())
+        })?;
+        let number = part.trim_end_matches(|char: char| char.is_ascii_alphabetic());
+        Some(number.parse::<f64>().ok()? * unit_seconds)
+    });
+    let seconds: Option<f64> = seconds.sum();
+    seconds.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
+}
+
+impl ServiceBackend for Systemd {
+    fn name(&self) -> String {
+        format!("systemd ({})", self.unit)
+    }
+
+    fn log_command(&self) -> String {
+        format!("journalctl -u {}", self.unit)
+    }
+
+    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<String, Error>> {
+        let mut command = Command::new("journalctl");
+        command.args(["--no-pager", "--quiet", "--output=cat"]);
+        // Unlike `--unit`, this leaves out the messages of systemd itself.
+        command.arg(format!("_SYSTEMD_UNIT={}", self.unit));
+        command.arg(format!("--lines={lines}"));
+        Box::pin(async move { run(&self.name(), command).await })
+    }
+
+    fn is_replaced_by(&self, actual: &DetectedManager) -> bool {
+        matches!(actual, DetectedManager::Systemd { unit } if *unit != self.unit)
+    }
+
+    fn start_command(&self) -> Option<String> {
+        let unit = &self.unit;
+        Some(format!(
+            "systemctl reset-failed {unit}; systemctl restart {unit}"
+        ))
+    }
+
+    fn query_status<'a>(
+        &'a self,
+        install: &'a Install,
+    ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
+        Box::pin(async move {
+            let mut properties = self.properties().await?;
+            let (unit, install) = (self.unit.clone(), install.clone());
+            let status = files::run_blocking(move || {
+                properties.hide_relocation(&install);
+                let processes =
+                    UnitProcesses::read(&unit, &properties, &install.executable_paths());
+                let program = properties.started_binary(&install, processes.database);
+                let status = service_status(&unit, &properties, processes);
+                // A wrapper may start the database again itself, and so without the unit's new mount.
+                let is_wrapped = status.pid.is_some() && status.pid != properties.main_pid();
+                let needs_unit_restart = is_wrapped && install.shared().is_some();
+                ServiceStatus {
+                    program,
+                    auto_restart: status.auto_restart && !needs_unit_restart,
+                    ..status
+                }
+            });
+            Ok(status.await)
+        })
+    }
+
+    fn declared<'a>(
+        &'a self,
+        install: &'a Install,
+        running: &'a Launch,
+    ) -> BoxFuture<'a, Result<Declared, Error>> {
+        Box::pin(async move {
+            Ok(Declared::Unit(Box::new(
+                self.next_start(install, running, Sight::Sandboxed).await?,
+            )))
+        })
+    }
+
+    fn active_dependents(&self) -> BoxFuture<'_, Result<BTreeSet<String>, Error>> {
+        Box::pin(async move {
+            let mut units = self.stopped_with(&self.unit).await?;
+            units.remove(&self.unit);
+            Ok(units)
+        })
+    }
+
+    fn stop_dependents<'a>(
+        &'a self,
+        units: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.stop_units(units))
+    }
+
+    fn start_dependents<'a>(
+        &'a self,
+        units: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.start_units(units))
+    }
+
+    fn start(&self, _state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            // This fails if systemd has unloaded the unit, but then there is nothing to reset.
+            let _ = self.run_systemctl(&["reset-failed"]).await;
+            // `start` would wait for a pending automatic restart. `restart` does not, and it is
+            // safe because the database is not running.
+            self.run_systemctl(&["restart", "--no-block"]).await
+        })
+    }
+
+    fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.run_systemctl(&["restart", "--no-block"]))
+    }
+
+    fn relocation(&self) -> Option<Relocation> {
+        let unit = self.unit.clone();
+        Some(Relocation::Systemd { unit })
+    }
+
+    fn pending_cleanup(&self) -> Option<ServiceChange> {
+        let unit = self.unit.clone();
+        let is_guarded = DropIn::Stop.path(&unit).exists();
+        is_guarded.then_some(ServiceChange::RemoveStopGuard { unit })
+    }
+
+    fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.run_systemctl(&["stop", "--no-block"]))
+    }
+
+    fn counts_restarts(&self) -> bool {
+        true
+    }
+
+    fn status_cache_ttl(&self) -> Duration {
+        Duration::from_secs(30)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ACTIVE: &str = "ActiveState=active\nSubState=running\nMainPID=12\nNRestarts=2\nRestart=always\nKillMode=control-group\n\
+        TimeoutStopUSec=1min 30s\nExecStart={ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; pid=12 }";
+
+    /// Returns the status for the `systemctl show` output `text` and a main process with this
+    /// command line.
+    fn direct_status(text: &str, command_line: &str) -> ServiceStatus {
+        let environment = [("A", "1"), ("B", "two \"words\"")];
+        let direct = DirectProcess {
+            arguments: command_line.split(' ').map(str::to_owned).collect(),
+            environment: environment
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+        };
+        let processes = UnitProcesses {
+            any: true,
+            database: Some(12),
+            direct: Some(direct),
+            ..UnitProcesses::default()
+        };
+        service_status("aegis.service", &Properties::parse(text), processes)
+    }
+
+    #[test]
+    fn changed_arguments_and_variables_are_drift() {
+        let drift =
+            |extra: &str| direct_status(&format!("{ACTIVE}\n{extra}"), "/x/db --port 1").drift;
+        assert_eq!(drift("Environment=A=1 \"B=two \\\"words\\\"\""), None);
+        assert_eq!(
+            drift("Environment=A=2\nEnvironmentFiles=/etc/aegis (ignore_errors=no)"),
+            None
+        );
+        let variables = drift("Environment=A=2 C=3").unwrap();
+        assert!(
+            variables.contains("different values for `A`, `C`"),
+            "{variables}"
+        );
+        let arguments = direct_status(ACTIVE, "/x/db --port 2").drift.unwrap();
+        assert!(
+            arguments.contains("with `--port 1` instead of `--port 2`"),
+            "{arguments}"
+        );
+    }
+
+    #[test]
+    fn short_stop_timeout_is_drift_without_root_and_automatic_restarts() {
+        let status = direct_status(ACTIVE, "/x/db --port 1");
+        assert_eq!((status.drift, status.restart_count), (None, 2));
+        for policy in ["no", "on-failure", "on-abnormal"] {
+            let unit = ACTIVE.replace("always", policy);
+            let drift = direct_status(&unit, "/x/db --port 1").drift.unwrap();
+            assert!(
+                drift.contains("TimeoutStopSec=300 >> /etc/systemd/system/aegis.service.d/"),
+                "{drift}"
+            );
+            let unit = unit.replace("1min 30s", "infinity");
+            assert_eq!(direct_status(&unit, "/x/db --port 1").drift, None);
+        }
+    }
+
+    #[test]
+    fn kill_mode_must_reach_a_wrapped_database() {
+        for (kill_mode, is_blocked) in
+            [("control-group", false), ("mixed", true), ("process", true)]
+        {
+            let unit = ACTIVE
+                .replace("control-group", kill_mode)
+                .replace("1min 30s", "infinity");
+            let blocker = stop_blocker("aegis.service", &Properties::parse(&unit), true);
+            assert_eq!(blocker.is_some(), is_blocked, "{kill_mode}");
+        }
+    }
+
+    #[test]
+    fn state_without_a_process() {
+        for (text, state) in [
+            (
+                "ActiveState=activating\nSubState=auto-restart",
+                ServiceState::AwaitingRestart,
+            ),
+            ("ActiveState=failed\nMainPID=0", ServiceState::Failed),
+            ("ActiveState=active\nSubState=exited", ServiceState::Failed),
+            ("ActiveState=inactive\nMainPID=0", ServiceState::Stopped),
+        ] {
+            let status = service_status(
+                "aegis.service",
+                &Properties::parse(text),
+                UnitProcesses::default(),
+            );
+            assert_eq!((status.pid, status.state), (None, state));
+        }
+    }
+
+    #[test]
+    fn parses_time_spans() {
+        assert_eq!(parse_time_span("1min 30s"), Some(Duration::from_secs(90)));
+        assert_eq!(parse_time_span("1.5s"), Some(Duration::from_millis(1_500)));
+        assert_eq!(parse_time_span("500ms"), Some(Duration::from_millis(500)));
+        assert_eq!(parse_time_span("infinity"), None);
+    }
+}

@@ -1,0 +1,36 @@
+//! How the database is asked to stop: `database.stop_signal` and the `stop` hook.
+
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+
+/// The signal on which the database saves its data and exits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StopSignal {
+    #[default]
+    #[serde(rename = "SIGTERM")]
+    Terminate,
+    #[serde(rename = "SIGINT")]
+    Interrupt,
+    #[serde(rename = "SIGQUIT")]
+    Quit,
+}
+
+impl StopSignal {
+    pub const fn to_signal(self) -> Signal {
+        match self {
+            Self::Terminate => Signal::TERM,
+            Self::Interrupt => Signal::INT,
+            Self::Quit => Signal::QUIT,
+        }
+    }
+}
+
+/// How the daemon stops a database that an external process manager then restarts.
+#[derive(Debug, Clone, Default)]
+pub struct StopMethod {
+    pub signal: StopSignal,
+    /// Runs instead of the signal, unless it is empty.
+    pub command: Vec<String>,
+    /// The value of `NODE` for the command.
+    pub node: String,
+}

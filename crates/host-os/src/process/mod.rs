@@ -1,0 +1,13 @@
+//! Inspects processes and their sockets, and runs commands.
+
+pub mod command_line;
+pub mod identity;
+pub mod idle;
+pub mod launch;
+pub mod lock;
+#[cfg(any(test, feature = "testing"))]
+pub mod own_process;
+pub mod proc;
+mod socket_table;
+pub mod subprocess;
+pub mod tcp;

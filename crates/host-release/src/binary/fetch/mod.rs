@@ -1,0 +1,12 @@
+//! Obtains a release from its origin, from another member or from an upload.
+//!
+//! `origin`, `upload` and the agent's `peer_fetch` implement the trait in `source`. `download` reads from
+//! any of them, verifies the digest and stores the file.
+
+pub(crate) mod checksums;
+pub mod download;
+pub(crate) mod fetch_config;
+pub mod fetch_error;
+pub mod origin;
+pub mod source;
+pub mod upload;

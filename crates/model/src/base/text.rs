@@ -1,0 +1,159 @@
+//! Macros for types that are serialized as strings, and helpers that format messages.
+//!
+//! # Logs in failure messages
+//!
+//! A failure is one string, which other messages embed. It quotes the database's log like this:
+//!
+//! ```text
+//! n1 failed: exit status 1; last log lines: «FIRST LINE | SECOND LINE»; more of the cause
+//! ```
+//!
+//! A quoted line never contains `»` or ` | `. To display a failure, remove every match of
+//! `(; )?last log lines: «([^»]*)»?`, which leaves the cause. Split the first match's second group
+//! at ` | ` to get the log. `split_log` and the web console both do this.
+
+/// Implements `Serialize` through `Display` and `Deserialize` through `FromStr`. A parse error
+/// becomes a deserialization error.
+#[macro_export]
+macro_rules! serde_as_text {
+    ($type:ty) => {
+        impl serde::Serialize for $type {
+            fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+                serializer.collect_str(self)
+            }
+        }
+
+        impl<'de> serde::Deserialize<'de> for $type {
+            fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                let text = <String as serde::Deserialize>::deserialize(deserializer)?;
+                text.parse().map_err(serde::de::Error::custom)
+            }
+        }
+    };
+}
+
+/// Implements the OpenAPI schema of a string type from a pattern, an example and a description.
+#[macro_export]
+macro_rules! described_as_text {
+    ($type:ty, $pattern:literal, $example:literal, $description:literal) => {
+        impl utoipa::PartialSchema for $type {
+            fn schema() -> utoipa::openapi::RefOr<utoipa::openapi::Schema> {
+                utoipa::openapi::schema::ObjectBuilder::new()
+                    .schema_type(utoipa::openapi::schema::Type::String)
+                    .pattern(Some($pattern))
+                    .description(Some($description))
+                    .examples([$example])
+                    .into()
+            }
+        }
+
+        impl utoipa::ToSchema for $type {}
+    };
+}
+
+pub use described_as_text;
+pub use serde_as_text;
+
+/// Joins names with commas. A list of more than seven is shortened to the first five and "and N
+/// more".
+pub fn format_names(names: &[impl std::borrow::Borrow<str>]) -> String {
+    match names.split_at_checked(5) {
+        Some((first, more)) if more.len() > 2 => {
+            format!("{} and {} more", first.join(", "), more.len())
+        }
+        _ => names.join(", "),
+    }
+}
+
+const LOG_START: &str = "last log lines: «";
+const LOG_END: char = '»';
+const LOG_SEPARATOR: &str = " | ";
+/// The number of characters kept of each quoted log line.
+const LOG_LINE_MAX: usize = 160;
+
+/// Removes whole terminal escape sequences, such as colour codes. An unterminated sequence never
+/// hides the following lines.
+pub fn strip_escapes(text: &str) -> String {
+    let mut parts = text.split('\x1b');
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        plain.push_str(if part.starts_with(']') {
+            // A title or link ends at a bell or at the next escape.
+            let rest = part.trim_start_matches(|c: char| !c.is_control());
+            rest.strip_prefix('\x07').unwrap_or(rest)
+        } else {
+            // Any other sequence consists of parameters and one final character.
+            let rest = match part.strip_prefix('[') {
+                Some(rest) => rest.trim_start_matches(|c: char| matches!(c, ' '..='?')),
+                None => part.trim_start_matches(|c: char| matches!(c, ' '..='/')),
+            };
+            rest.strip_prefix(|c: char| c.is_ascii_graphic())
+                .unwrap_or(rest)
+        });
+    }
+    plain
+}
+
+/// Quotes log lines for a failure message. Returns `None` if all are blank.
+pub fn quote_log(lines: &[String]) -> Option<String> {
+    let printable = |line: &String| {
+        let plain = strip_escapes(line).replace(char::is_control, " ");
+        let plain = plain.replace(LOG_END, ">").replace(" |", " ¦");
+        plain.trim().chars().take(LOG_LINE_MAX).collect::<String>()
+    };
+    let lines: Vec<String> = lines
+        .iter()
+        .map(printable)
+        .filter(|line| !line.is_empty())
+        .collect();
+    (!lines.is_empty()).then(|| format!("{LOG_START}{}{LOG_END}", lines.join(LOG_SEPARATOR)))
+}
+
+pub fn quotes_log(message: &str) -> bool {
+    message.contains(LOG_START)
+}
+
+/// Splits a message into its text without any quoted log, and the lines of the first log.
+pub fn split_log(message: &str) -> (String, Vec<&str>) {
+    let (mut cause, mut log, mut rest) = (String::new(), Vec::new(), message);
+    while let Some((before, quoted)) = rest.split_once(LOG_START) {
+        cause.push_str(before.strip_suffix("; ").unwrap_or(before));
+        // The message may have been truncated inside the quotation.
+        let (lines, after) = quoted.split_once(LOG_END).unwrap_or((quoted, ""));
+        if log.is_empty() {
+            log.extend(lines.split(LOG_SEPARATOR));
+        }
+        rest = after;
+    }
+    (cause + rest, log)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn escape_sequences_are_removed_whole() {
+        for (text, expected) in [
+            (
+                "\x1b[2m12:00\x1b[0m \x1b[33m WARN\x1b[0m [5ms]",
+                "12:00  WARN [5ms]",
+            ),
+            ("a\x1b]0;title\x07b\x1b]8;;url\x1b\\c\x1b(Bd", "abcd"),
+            ("a\x1b]cut\nb\x1b[3\nc\x1bé\x1b", "a\nb\ncé"),
+        ] {
+            assert_eq!(strip_escapes(text), expected);
+        }
+    }
+
+    #[test]
+    fn embedded_log_is_split_from_its_cause() {
+        let log = quote_log(&["a | b»; c |", " ", "d"].map(str::to_owned)).unwrap();
+        let message = format!("n1 exited; {log}; n2 exited; {log} (for 2s)");
+        let (cause, lines) = split_log(&message);
+        assert_eq!(cause, "n1 exited; n2 exited (for 2s)");
+        assert_eq!(lines, ["a ¦ b>; c ¦", "d"]);
+        assert_eq!(split_log("exited; last log lines: «cu").1, ["cu"]);
+        assert_eq!(quote_log(&[String::new()]), None);
+    }
+}

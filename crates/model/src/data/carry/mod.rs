@@ -1,0 +1,110 @@
+//! Tracks what exists only in the memory of the database's process, such as Aegis's secrets.
+//!
+//! The host exports it before a stop and imports it into the next process. The export stays until
+//! the plan ends, so it also survives a release that crashes during the soak. The values never reach
+//! this crate.
+
+mod state;
+mod stored;
+#[cfg(test)]
+mod tests;
+mod transitions;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::state::{Carry, Holder};
+pub use self::transitions::Imported;
+use super::reading::Loss;
+use super::unknown::Unknown;
+use crate::base::digest::Digest;
+
+/// What `Export::has_settings` stands for, in messages.
+pub const SETTINGS: &str = "the shield's lists and policy";
+
+/// The problem that a host reports while its import waits for the vault. Released leaders match this
+/// text, so it must not change.
+pub const AWAITS_UNSEALING: &str = "the vault is sealed since the restart. To unseal it, POST \
+    {\"passphrase\": \"...\"} to /api/v1/vault/unseal on that database";
+
+/// One run of the database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    /// The process ID and the start time in clock ticks.
+    pub id: (u32, u64),
+    pub started_unix_ms: u64,
+    /// A service can get the same `id` in two boots. Earlier releases do not record this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boot: Option<Digest>,
+}
+
+impl Run {
+    fn is_same_as(&self, other: Self) -> bool {
+        self.id == other.id && !self.is_from_another_boot(other.boot)
+    }
+
+    pub fn is_from_another_boot(&self, boot: Option<Digest>) -> bool {
+        self.boot.zip(boot).is_some_and(|(own, other)| own != other)
+    }
+}
+
+/// What a host can tell about the database's memory without a login.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct MemoryState {
+    pub run: Option<Run>,
+    /// When any process last changed its secrets. `None` if it had none afterwards.
+    pub written_unix_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExportMode {
+    /// Only finds out what can and cannot be exported.
+    Probe,
+    Replace,
+    /// Also keeps what only the existing export has, because that has not been imported.
+    Merge,
+}
+
+/// What clients were doing to the secrets at the export before a stop. The database still serves
+/// them for a moment after it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Activity {
+    Quiet,
+    /// They were changing secrets, or the host had no time to rule that out.
+    Busy,
+}
+
+/// What an export holds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Export {
+    pub secrets: u64,
+    /// The shield's lists or policy. Losing them needs no consent.
+    pub has_settings: bool,
+}
+
+#[derive(Debug, Clone, Default)]
+pub struct Exported {
+    pub export: Export,
+    /// What the process holds and the export does not.
+    pub left: Vec<Loss>,
+    /// Why the process's current shield settings are not in the export.
+    pub settings_refusal: Option<Unknown>,
+}
+
+impl MemoryState {
+    fn written_since_start_of(&self, run: Run) -> Option<u64> {
+        self.written_unix_ms
+            .filter(|at_ms| *at_ms >= run.started_unix_ms)
+    }
+
+    /// Whether the running process has stored secrets.
+    pub fn is_in_use(&self) -> bool {
+        self.run
+            .is_some_and(|run| self.written_since_start_of(run).is_some())
+    }
+}
+
+impl Export {
+    pub const fn is_empty(&self) -> bool {
+        self.secrets == 0 && !self.has_settings
+    }
+}

@@ -1,0 +1,176 @@
+//! The states of the carry, and what each one implies.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::stored::Stored;
+use super::{Activity, Export, ExportMode, MemoryState, Run};
+use crate::data::fence::Fence;
+
+/// Who has the database's memory, and what the next process must still get.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "Stored", into = "Stored")]
+pub enum Carry {
+    /// The host has not looked at the memory yet.
+    Unfollowed(Contents),
+    /// No process is known, and the last one has left nothing behind.
+    Vacant(Contents),
+    /// The holder has everything.
+    Held(Contents, Holder),
+    /// A holder has exited, and its successor may lack what it had. That successor becomes the
+    /// holder early if it is exported in turn.
+    Owed(Contents, Debt, Option<Holder>),
+}
+
+/// What must happen after a holder's exit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Debt {
+    /// The export has all that the holder had.
+    Import,
+    /// The holder had changes that are not in the export. They are lost unless the next process finds
+    /// them in the files.
+    Inquiry,
+    InquiryAndImport,
+}
+
+/// What outlasts each holder.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Contents {
+    pub(super) export: Export,
+    /// The holder had more than the export when it was last seen.
+    pub(super) is_export_partial: bool,
+    /// The export was made as systemd stopped a holder, and is not imported yet.
+    pub(super) is_from_stop: bool,
+    /// The database's version and settings keep its secrets in its files.
+    pub(super) keeps_secrets: bool,
+    /// The models whose loss has not reached the ledger yet.
+    pub(super) lost: BTreeSet<String>,
+}
+
+/// The process whose exit loses the memory, as it was at the last export or import.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Holder {
+    pub(super) run: Run,
+    pub(super) written_unix_ms: Option<u64>,
+    pub(super) fence: Option<Fence>,
+    /// The models in which a process without a data directory was last seen to have records.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) volatile: BTreeSet<String>,
+    /// Set if it was exported as systemd stopped it. Earlier releases do not record this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) at_stop: Option<Activity>,
+}
+
+impl Default for Carry {
+    fn default() -> Self {
+        Self::Unfollowed(Contents::default())
+    }
+}
+
+impl Debt {
+    pub(super) const fn of(is_in_doubt: bool, is_import_due: bool) -> Option<Self> {
+        match (is_in_doubt, is_import_due) {
+            (false, false) => None,
+            (false, true) => Some(Self::Import),
+            (true, false) => Some(Self::Inquiry),
+            (true, true) => Some(Self::InquiryAndImport),
+        }
+    }
+}
+
+impl Holder {
+    pub const fn run(&self) -> Run {
+        self.run
+    }
+
+    pub const fn volatile(&self) -> &BTreeSet<String> {
+        &self.volatile
+    }
+}
+
+impl Carry {
+    pub(super) fn followed(contents: Contents, debt: Option<Debt>, holder: Option<Holder>) -> Self {
+        match (debt, holder) {
+            (None, None) => Self::Vacant(contents),
+            (None, Some(holder)) => Self::Held(contents, holder),
+            (Some(debt), holder) => Self::Owed(contents, debt, holder),
+        }
+    }
+
+    pub(super) const fn contents(&self) -> &Contents {
+        let (Self::Unfollowed(contents)
+        | Self::Vacant(contents)
+        | Self::Held(contents, _)
+        | Self::Owed(contents, ..)) = self;
+        contents
+    }
+
+    pub(super) const fn debt(&self) -> Option<Debt> {
+        match self {
+            Self::Owed(_, debt, _) => Some(*debt),
+            Self::Unfollowed(_) | Self::Vacant(_) | Self::Held(..) => None,
+        }
+    }
+
+    pub const fn holder(&self) -> Option<&Holder> {
+        match self {
+            Self::Held(_, holder) => Some(holder),
+            Self::Owed(_, _, holder) => holder.as_ref(),
+            Self::Unfollowed(_) | Self::Vacant(_) => None,
+        }
+    }
+
+    pub const fn is_followed(&self) -> bool {
+        !matches!(self, Self::Unfollowed(_))
+    }
+
+    pub const fn is_import_due(&self) -> bool {
+        matches!(self.debt(), Some(Debt::Import | Debt::InquiryAndImport))
+    }
+
+    pub const fn is_in_doubt(&self) -> bool {
+        matches!(self.debt(), Some(Debt::Inquiry | Debt::InquiryAndImport))
+    }
+
+    pub const fn export(&self) -> Export {
+        self.contents().export
+    }
+
+    pub const fn is_from_stop(&self) -> bool {
+        self.contents().is_from_stop
+    }
+
+    pub const fn keeps_secrets(&self) -> bool {
+        self.contents().keeps_secrets
+    }
+
+    /// Returns the models whose loss has not reached the ledger yet.
+    pub const fn lost(&self) -> &BTreeSet<String> {
+        &self.contents().lost
+    }
+
+    /// An export that is still due is merged into the next.
+    pub const fn export_mode(&self) -> ExportMode {
+        match self.is_import_due() {
+            true => ExportMode::Merge,
+            false => ExportMode::Replace,
+        }
+    }
+
+    /// Whether the holder has written its vault since the last export or import, given when the
+    /// vault's files were last written.
+    pub fn has_changed(&self, written_unix_ms: Option<u64>) -> bool {
+        self.holder().is_some_and(|it| {
+            written_unix_ms.filter(|at_ms| *at_ms >= it.run.started_unix_ms) != it.written_unix_ms
+        })
+    }
+
+    /// Whether the holder has changed no secret since the export.
+    pub fn is_export_current(&self, memory: MemoryState) -> bool {
+        self.export().secrets > 0
+            && !self.contents().is_export_partial
+            && self.holder().is_some()
+            && !self.has_changed(memory.written_unix_ms)
+    }
+}

@@ -1,0 +1,170 @@
+//! Tests the transitions of the carry, and its stored form.
+
+use std::collections::BTreeSet;
+
+use serde_json::json;
+
+use super::*;
+use crate::data::unknown::WrongState;
+
+fn memory(start_ms: u64, written_unix_ms: Option<u64>) -> MemoryState {
+    let run = Run {
+        id: (400, start_ms),
+        started_unix_ms: start_ms,
+        boot: None,
+    };
+    MemoryState {
+        run: Some(run),
+        written_unix_ms,
+    }
+}
+
+fn exported(secrets: u64) -> Exported {
+    let mut exported = Exported::default();
+    exported.export.secrets = secrets;
+    exported
+}
+
+#[test]
+fn export_at_a_stop_is_in_doubt_only_with_a_sign_of_a_later_change() {
+    use Activity::{Busy, Quiet};
+    // The next process starts at 20.
+    for (activity, at_export, afterwards, is_in_doubt) in [
+        (Quiet, Some(10), Some(10), false),
+        (Busy, Some(10), Some(10), false),
+        (Quiet, Some(10), Some(11), true),
+        (Quiet, Some(10), None, true),
+        (Quiet, Some(10), Some(25), false),
+        (Busy, Some(10), Some(25), true),
+        (Quiet, None, None, false),
+        (Busy, None, None, true),
+        (Quiet, None, Some(11), true),
+    ] {
+        let mut carry = Carry::default();
+        carry
+            .record_stop_export(&exported(1), memory(1, at_export), activity)
+            .unwrap();
+        carry.note_exit(memory(20, afterwards), None);
+        assert!(carry.is_import_due());
+        assert_eq!(
+            carry.is_in_doubt(),
+            is_in_doubt,
+            "{activity:?} {at_export:?} {afterwards:?}"
+        );
+    }
+}
+
+#[test]
+fn earlier_export_is_in_doubt_after_a_write_of_the_next_process() {
+    let mut carry = Carry::default();
+    carry
+        .record_stop_export(&exported(1), memory(1, Some(10)), Activity::Quiet)
+        .unwrap();
+    carry.record_export(&exported(1), memory(1, Some(10)), None);
+    carry.note_exit(memory(20, Some(25)), None);
+    assert!(carry.is_in_doubt());
+}
+
+#[test]
+fn unplanned_exit_loses_the_volatile_models_that_were_not_exported() {
+    let set = |names: &str| BTreeSet::from_iter(names.split_whitespace().map(str::to_owned));
+    for (volatile, secrets, start_ms, lost) in [
+        ("", 0, 2, ""),
+        ("keys", 0, 1, ""),
+        ("keys vault", 0, 2, "keys vault"),
+        ("keys vault", 1, 2, "keys"),
+    ] {
+        let mut carry = Carry::default();
+        carry.follow(memory(1, None), None);
+        carry.record_volatile(set(volatile)).unwrap();
+        carry.record_export(&exported(secrets), memory(1, None), None);
+        carry.note_unplanned_exit(memory(start_ms, None), None, &set("vault"));
+        assert_eq!(*carry.lost(), set(lost));
+    }
+}
+
+#[test]
+fn same_process_id_after_a_reboot_needs_the_import() {
+    let memory = |boot: Option<&str>| MemoryState {
+        run: Some(Run {
+            id: (400, 250),
+            started_unix_ms: 0,
+            boot: boot.map(|it| Digest::of(it.as_bytes())),
+        }),
+        written_unix_ms: Some(1),
+    };
+    for (boot, is_due) in [(Some("last"), true), (Some("this"), false), (None, false)] {
+        let mut carry = Carry::default();
+        carry.record_export(&exported(1), memory(boot), None);
+        carry.note_exit(memory(Some("this")), None);
+        assert_eq!(carry.is_import_due(), is_due);
+    }
+}
+
+/// Returns each combination of the fields that released builds have stored.
+fn stored_records() -> impl Iterator<Item = serde_json::Value> {
+    (0..128_u32).map(|bits| {
+        let has = |bit: u32| bits & (1 << bit) != 0;
+        let holder = json!({
+            "run": { "id": [400, 1], "started_unix_ms": 1 }, "written_unix_ms": 2, "fence": null
+        });
+        let mut record = json!({
+            "is_followed": has(0) || has(1) || has(2) || has(3),
+            "holder": has(1).then_some(holder),
+            "is_import_due": has(2),
+            "may_have_lost": has(3),
+            "is_export_partial": has(4),
+            "export": { "secrets": 3, "has_settings": true },
+            "lost": ["vault"],
+        });
+        for (bit, field) in [(5, "is_from_stop"), (6, "keeps_secrets")] {
+            if has(bit) {
+                record[field] = json!(true);
+            }
+        }
+        record
+    })
+}
+
+#[test]
+fn stored_form_is_that_of_the_released_builds() {
+    for record in stored_records() {
+        let carry: Carry = serde_json::from_value(record.clone()).unwrap();
+        assert_eq!(json!(carry), record);
+    }
+}
+
+#[test]
+fn transition_from_the_wrong_state_fails_and_changes_nothing() {
+    type Transition = fn(&mut Carry) -> Result<(), WrongState>;
+    type Applies = fn(&Carry) -> bool;
+    let transitions: [(Transition, Applies); 6] = [
+        (
+            |it| it.record_volatile([].into()),
+            |it| it.holder().is_some(),
+        ),
+        (Carry::settle_as_kept, Carry::is_in_doubt),
+        (
+            |it| it.settle_as_lost(["keys".to_owned()].into()),
+            Carry::is_in_doubt,
+        ),
+        (
+            |it| it.complete_import(Imported::default(), memory(5, None), None),
+            |it| it.is_import_due() && !it.is_in_doubt(),
+        ),
+        (
+            |it| it.resume(memory(5, None), None),
+            |it| !it.is_import_due() && !it.is_in_doubt(),
+        ),
+        (Carry::drop_export, |it| !it.is_import_due()),
+    ];
+    for record in stored_records() {
+        let before: Carry = serde_json::from_value(record).unwrap();
+        for (transition, applies) in transitions {
+            let mut after = before.clone();
+            let result = transition(&mut after);
+            assert_eq!(result.is_ok(), applies(&before), "{before:?}");
+            assert!(result.is_ok() || after == before, "{before:?}");
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The values that the data checks exchange and report. Nothing here decides anything or performs I/O.
+
+pub mod carry;
+pub mod copy;
+pub mod fence;
+pub mod fingerprint;
+pub mod layout;
+pub mod other_files;
+pub mod reading;
+pub mod reasons;
+pub mod routine;
+pub mod shut_out;
+mod start;
+pub mod status;
+pub mod task;
+pub mod timing;
+pub mod trial;
+pub mod unknown;
+
+pub use self::carry::{Carry, Export, ExportMode, Exported, Imported, MemoryState, SETTINGS};
+pub use self::copy::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained, newest};
+pub use self::fence::{CLIENT_WAIT, Fence, is_same_hold, is_unbroken};
+pub use self::layout::{Layout, Storage};
+pub use self::other_files::listing::{
+    emptied, family, filled, gained, has_wal_name, is_text_log, used_entries,
+};
+pub use self::other_files::{Baseline, History, OtherFiles, PATH_PREFIX, entry_of};
+pub use self::reading::{Amount, Items, Loss, Reading, merge, models_of};
+pub use self::reasons::{Action, Consent, Finding, Objection, does_not_start};
+pub use self::start::{Restore, Start};
+pub use self::status::{DataStatus, LossCause, LostData};
+pub use self::task::DataTask;
+pub use self::trial::{Conversion, Converted, Files, Read, Trial, TrialOutcome};
+pub use self::unknown::{Unknown, WrongState};
+pub use crate::plans::data_policy::OTHER_FILES;

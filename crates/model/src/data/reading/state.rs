@@ -1,0 +1,210 @@
+//! What a reading knows about a model apart from its counts: whether the binary has its route, when
+//! its records reach the files, and which of them expire.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Amount, Loss, Reading};
+
+/// A record that has less time left than this is not missed.
+const EXPIRY_MARGIN_MS: u64 = 60_000;
+/// Names the expiring records in messages, as if they were an item.
+pub(crate) const EXPIRING_ITEM: &str = "all that have a TTL";
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ModelState {
+    /// The model's paths in the data directory that have content.
+    pub filled: BTreeSet<String>,
+    /// The same after the binary's clean stop, if a trial has stopped it.
+    pub filled_at_stop: Option<BTreeSet<String>>,
+    /// Records reach the files only with the periodic save and at a clean stop.
+    pub saves_late: bool,
+    pub expiring: Option<Expiring>,
+}
+
+/// The records that have a TTL. The counts omit them, because they can expire between any two.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Expiring {
+    pub count: u64,
+    pub last_expiry_unix_ms: u64,
+    pub counted_unix_ms: u64,
+}
+
+impl Reading {
+    /// Whether the binary is known to have no route for the model.
+    pub fn lacks(&self, model: &str) -> bool {
+        self.states.contains_key(model) && !self.models.contains_key(model)
+    }
+
+    /// Whether the host did not look for the model, because it was not configured at the time.
+    pub(crate) fn has_skipped(&self, model: &str) -> bool {
+        !(self.states.is_empty()
+            || self.states.contains_key(model)
+            || self.models.contains_key(model))
+    }
+
+    /// Returns the records of the models that the binary of `later` lacks. No trial needs to confirm
+    /// this loss, and none could before the records are saved.
+    pub fn hidden_by(&self, later: &Self) -> Vec<Loss> {
+        let mut losses = self.losses(later);
+        losses.retain(|loss| later.lacks(&loss.model));
+        losses
+    }
+
+    /// Returns the files with content of the models that the binary of `later` lacks, unless this
+    /// binary is known to have ignored them too.
+    pub fn ignored_by(&self, later: &Self) -> Vec<Loss> {
+        let loss = |model: &String| {
+            let files = later.ignored_files(model)?;
+            (self.ignored_files(model) != Some(files))
+                .then(|| Loss::new(model, Amount::Files(files.iter().cloned().collect())))
+        };
+        later.states.keys().filter_map(loss).collect()
+    }
+
+    /// Returns the files that the next binary of a trial has emptied, of the models that this one could
+    /// not count. Nothing else checks them.
+    pub fn emptied_by(&self, next: &Self) -> Vec<Loss> {
+        let loss = |model: &String| {
+            let before = self.states.get(model)?.filled_at_stop.as_ref()?;
+            let after = next.states.get(model)?.filled_at_stop.as_ref()?;
+            Loss::of_files(model, Vec::from_iter(before - after))
+        };
+        let uncounted = self.states.keys().filter(|it| self.items(it).is_none());
+        uncounted.filter_map(loss).collect()
+    }
+
+    /// Returns the models whose route fails, or is missing although their files have content.
+    pub fn uncounted(&self) -> Vec<String> {
+        let ignored = self.states.keys();
+        let ignored = ignored.filter(|model| self.ignored_files(model).is_some());
+        let refused = self.refused().map(|(model, _)| model);
+        refused.chain(ignored).cloned().collect()
+    }
+
+    fn ignored_files(&self, model: &str) -> Option<&BTreeSet<String>> {
+        let files = &self.states.get(model)?.filled;
+        (self.lacks(model) && !files.is_empty()).then_some(files)
+    }
+
+    /// Whether a pending save explains why the same binary found less in `trial`. It does not explain
+    /// files with content that yield no item at all.
+    pub fn awaits_save(&self, model: &str, trial: &Self) -> bool {
+        self.states.get(model).is_some_and(|state| {
+            let found_nothing = trial.items(model).is_some_and(|it| it.is_empty());
+            state.saves_late && (state.filled.is_empty() || !found_nothing)
+        })
+    }
+
+    pub fn total_with_expiring(&self, model: &str) -> Option<u64> {
+        Some(self.total(model)? + self.expiring(model).map_or(0, |it| it.count))
+    }
+
+    pub(crate) fn expiring(&self, model: &str) -> Option<Expiring> {
+        self.states.get(model)?.expiring
+    }
+
+    /// Returns the number of expiring records if `later` has none, although one was not due yet.
+    pub(crate) fn dropped_expiring(&self, model: &str, later: &Self) -> Option<u64> {
+        let before = self.expiring(model).filter(|it| it.count > 0)?;
+        let is_early = |after: Expiring| {
+            after.count == 0
+                && before.last_expiry_unix_ms > after.counted_unix_ms + EXPIRY_MARGIN_MS
+        };
+        (later.lacks(model) || later.expiring(model).is_some_and(is_early)).then_some(before.count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::reading::Count;
+    use crate::data::reading::reading;
+    use crate::data::reading::tests::text;
+
+    /// Returns a reading whose host has looked for `objects`.
+    fn seeking(counts: &str, is_filled: bool) -> Reading {
+        let filled = BTreeSet::from_iter(is_filled.then(|| "objects.ncb".to_owned()));
+        let state = ModelState {
+            filled_at_stop: Some(filled.clone()),
+            filled,
+            saves_late: true,
+            expiring: None,
+        };
+        Reading {
+            states: [("objects".to_owned(), state)].into(),
+            ..reading(counts)
+        }
+    }
+
+    #[test]
+    fn missing_route_hides_only_a_model_with_records() {
+        let target = seeking("keys=1", false);
+        let hidden = |live| text(reading(live).hidden_by(&target));
+        assert_eq!(hidden("objects/a=5 keys=2"), ["objects: 5 of 5 (a)"]);
+        assert!(hidden("objects/a=0 keys=2").is_empty());
+    }
+
+    #[test]
+    fn model_that_the_host_did_not_look_for_is_unknown() {
+        let stored = r#"{"models":{"keys":{"Exact":{"keys":1}}}}"#;
+        let stored: Reading = serde_json::from_str(stored).unwrap();
+        assert!(reading("objects/a=5").hidden_by(&stored).is_empty());
+        let now = seeking("keys=1", true);
+        assert_eq!(
+            text(stored.ignored_by(&now)),
+            ["objects: all in objects.ncb"]
+        );
+        assert!(now.ignored_by(&now).is_empty());
+        // An operator has removed this model from the configuration.
+        assert!(reading("queues=3").losses(&now).is_empty());
+    }
+
+    #[test]
+    fn files_are_compared_only_if_their_model_cannot_be_counted() {
+        let emptied = |counts, next| text(seeking(counts, true).emptied_by(&next));
+        assert_eq!(
+            emptied("", seeking("", false)),
+            ["objects: all in objects.ncb"]
+        );
+        assert!(emptied("", seeking("", true)).is_empty());
+        assert!(emptied("", Reading::default()).is_empty());
+        assert!(emptied("objects/a=0", seeking("", false)).is_empty());
+    }
+
+    #[test]
+    fn pending_save_does_not_explain_a_file_that_yields_nothing() {
+        let mut nothing = Reading::default();
+        let no_items = Count::Exact(Default::default());
+        nothing.models.insert("objects".to_owned(), no_items);
+        let awaits =
+            |is_filled, trial| seeking("objects/a=5", is_filled).awaits_save("objects", trial);
+        let fewer = reading("objects/a=1");
+        assert!(awaits(false, &nothing) && awaits(true, &fewer));
+        assert!(!awaits(true, &nothing));
+        assert!(!reading("objects/a=5").awaits_save("objects", &fewer));
+    }
+
+    #[test]
+    fn expiring_records_are_lost_only_if_all_vanish_early() {
+        let cache = |count, counted_unix_ms| {
+            let mut cache = reading("keys=2");
+            cache.states.entry("keys".to_owned()).or_default().expiring = Some(Expiring {
+                count,
+                last_expiry_unix_ms: 600_000,
+                counted_unix_ms,
+            });
+            cache
+        };
+        let lost = |later| text(cache(30, 0).losses(&later));
+        assert_eq!(
+            lost(cache(0, 1000)),
+            ["keys: 30 of 32 (all that have a TTL)"]
+        );
+        assert!(lost(cache(1, 1000)).is_empty());
+        assert!(lost(cache(0, 599_000)).is_empty());
+        assert!(lost(reading("keys=2")).is_empty());
+    }
+}

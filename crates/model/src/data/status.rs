@@ -1,0 +1,91 @@
+//! What a host tells the cluster about its node's data: the problems that an operator can still
+//! repair, and the losses that have happened without consent.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::plans::data_policy::REPLICATED_WRITES;
+
+/// The open data problems of a node. It is part of each health sample, and is not replicated.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct DataStatus {
+    /// The models that lack records since the last restart. They keep the node out of rotation.
+    pub missing: BTreeSet<String>,
+    /// The `--accept-loss` models without which the host refused its last rollback.
+    pub rollback_loses: BTreeSet<String>,
+    /// The host refused its last rollback because it cannot rehearse it.
+    pub rollback_needs_skip_rehearsal: bool,
+    /// Whether the host refused its last rollback because it cannot log in to export the secrets.
+    /// Null if `rollback_loses` is empty, or the host runs an older version.
+    pub rollback_needs_login: Option<bool>,
+    /// The losses of replicated writes that the host has found, and the cluster has not recorded yet.
+    pub pending_losses: Vec<LostData>,
+}
+
+/// A loss that no operator accepted, and that the host cannot undo automatically.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LostData {
+    /// The data model, such as `vault` or `replicated-writes`.
+    pub model: String,
+    /// The number of records. Null if unknown.
+    pub records: Option<u64>,
+    pub cause: LossCause,
+}
+
+/// How data was lost.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum LossCause {
+    /// The records existed only in the memory of a process that has exited, or no binary reads
+    /// them back from its files.
+    Restart,
+    /// The count fell during a restart in which clients were not shut out, so they may have
+    /// deleted the records.
+    Unexplained,
+    /// The store for replicated writes was full.
+    StoreFull,
+    /// Replicated writes were not stored or not applied for some time.
+    Interrupted,
+    /// New replicated writes were applied before stored ones, so an update or a delete may have
+    /// missed its row.
+    Reordered,
+}
+
+impl LostData {
+    pub fn new(model: &str, records: Option<u64>, cause: LossCause) -> Self {
+        Self {
+            model: model.to_owned(),
+            records,
+            cause,
+        }
+    }
+}
+
+impl fmt::Display for LostData {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let model = &self.model;
+        let is_writes = model == REPLICATED_WRITES;
+        let amount = match self.records {
+            Some(1) if is_writes => "1 replicated write".to_owned(),
+            Some(writes) if is_writes => format!("{writes} replicated writes"),
+            None if is_writes => "some replicated writes".to_owned(),
+            Some(1) => format!("1 record of {model}"),
+            Some(records) => format!("{records} records of {model}"),
+            None if model == "vault" => "an unknown number of vault secrets".to_owned(),
+            None => format!("an unknown number of records of {model}"),
+        };
+        f.write_str(&match self.cause {
+            LossCause::Restart => format!("a restart lost {amount}"),
+            LossCause::Unexplained => {
+                format!("{amount} disappeared during a restart, unless clients deleted them")
+            }
+            LossCause::StoreFull => format!("the write store was full and refused {amount}"),
+            LossCause::Reordered => format!("{amount} reached the database out of order"),
+            LossCause::Interrupted => format!("{amount} may not have been applied"),
+        })
+    }
+}

@@ -1,0 +1,81 @@
+//! Decides which copies of the data directory to delete. A copy holds records that users have since
+//! erased, so it is kept only while it has a use.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, Retained};
+
+/// Allows two consecutive updates to both be rolled back.
+const BINARIES_KEPT: usize = 2;
+
+/// The binaries that a verified node can still return to.
+#[derive(Debug, Clone, Copy)]
+pub struct Reachable {
+    pub running: Digest,
+    pub rollback_target: Option<Digest>,
+    /// The running binary came from an irreversible update, so there are none.
+    pub is_irreversible: bool,
+}
+
+/// Returns the copies to delete, newest first. Call it only for a verified node, whose restart needs
+/// no copy any more. These copies stay:
+///
+/// - Every copy in `retained`.
+/// - The newest `Replaced` copy, with which an operator can undo the last restore.
+/// - For the rollback target and the two latest binaries other than the running one, the newest
+///   `--back-up-data` copy and the newest other copy. An irreversible update leaves none of these.
+pub fn unusable(copies: &[CopyInfo], reachable: Reachable, retained: &Retained) -> Vec<CopyId> {
+    let mut copies: Vec<&CopyInfo> = copies.iter().collect();
+    copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
+    let newest_replaced = copies.iter().find(|copy| copy.kind == CopyKind::Replaced);
+    let mut kept = BTreeSet::new();
+    let mut is_usable = |copy: &CopyInfo| match (copy.kind, copy.binary) {
+        (CopyKind::Replaced, _) => newest_replaced.is_some_and(|newest| newest.id == copy.id),
+        (_, Some(binary)) if binary != reachable.running && !reachable.is_irreversible => {
+            let binaries: BTreeSet<Digest> = kept.iter().map(|(binary, _)| *binary).collect();
+            let is_wanted = binaries.len() < BINARIES_KEPT
+                || binaries.contains(&binary)
+                || reachable.rollback_target == Some(binary);
+            // `insert` returns false if a newer copy already serves the same kind of rollback.
+            is_wanted && kept.insert((binary, copy.kind == CopyKind::WholeDirectory))
+        }
+        // No rollback leads to the running binary, past an irreversible update, or to an unknown binary.
+        (_, Some(_) | None) => false,
+    };
+    let unusable = copies.iter().filter(|copy| !is_usable(copy));
+    let unusable = unusable.filter(|copy| !retained.contains_key(&copy.id));
+    unusable.map(|copy| copy.id.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_are_kept_only_for_binaries_that_a_rollback_can_reach() {
+        let binary = |name: &str| Digest::of(name.as_bytes());
+        let copy = |(name, number)| CopyInfo {
+            id: CopyId::numbered(number),
+            kind: CopyKind::BeforeUpdate,
+            binary: Some(binary(name)),
+            created_unix_ms: 0,
+            bytes: 0,
+        };
+        let names = ["a", "b", "c", "c", "d", "e"];
+        let copies: Vec<_> = names.into_iter().zip(1..).map(copy).collect();
+        let expired = |rollback_target: &str, is_irreversible, retained: &Retained| {
+            let reachable = Reachable {
+                running: binary("e"),
+                rollback_target: Some(binary(rollback_target)),
+                is_irreversible,
+            };
+            let expired = unusable(&copies, reachable, retained).into_iter();
+            expired.filter_map(|id| id.number()).collect::<Vec<_>>()
+        };
+        assert_eq!(expired("d", false, &Retained::new()), [6, 3, 2, 1]);
+        assert_eq!(expired("a", false, &Retained::new()), [6, 3, 2]);
+        let retained = [(CopyId::numbered(2), None)].into();
+        assert_eq!(expired("d", true, &retained), [6, 5, 4, 3, 1]);
+    }
+}

@@ -1,0 +1,148 @@
+//! Proposes an update or a restart. No model returns to an older state.
+//!
+//! | Case, in order | Trial | Losses |
+//! |---|---|---|
+//! | `--skip-rehearsal`, and no conversion is at stake | No | Those that are already known |
+//! | The rehearsal still applies | No | None |
+//! | Otherwise | Yes | What the target cannot read, and what is not saved |
+//!
+//! A downgrade converts what its target cannot read. So does a restart after an unverified rollback,
+//! because it returns to the files from before that rollback's conversions.
+
+use aegis_updates_model::data::{Loss, Objection, Start, does_not_start, merge};
+
+use super::conversion::Conversions;
+use super::proposal::{Proposal, consent, keep_files, survivors};
+use crate::data::evidence::{self, Facts, Situation, Stop, lost_with_process};
+
+pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
+    let mut known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
+    let may_convert = facts.situation.undoes_conversion()
+        || facts.task.is_downgrade && !facts.layout.convertible.is_empty();
+    let rehearsal_applies = is_rehearsed(facts) && known.is_empty() && !may_convert;
+    let skips_trial = facts.task.policy.skip_rehearsal;
+    if rehearsal_applies || (skips_trial && !is_conversion_at_stake(facts)) {
+        return Ok(keep_files(known));
+    }
+    let evidence = match evidence::gather(facts) {
+        // `--skip-rehearsal` alone would be refused again. `decide` handles a trial that saw a loss.
+        Err(Stop::Objection(Objection::NotRehearsed(why)))
+            if is_conversion_at_stake(facts) && !facts.has_seen_shortfall() =>
+        {
+            let consent = consent(&facts.task.policy, facts.layout.convertible.clone());
+            return Err(Objection::ConversionNotRehearsed { why, consent }.into());
+        }
+        evidence => evidence?,
+    };
+    let reading = evidence.target.map_err(does_not_start)?;
+    let shortfall = evidence.shortfall;
+    let conversions = match may_convert {
+        true => Conversions::of(facts, &shortfall.unreadable)?,
+        false => Conversions::default(),
+    };
+    if let Some((model, why)) = conversions.interrupted.last().cloned() {
+        return Err(Objection::NotConverted { model, why }.into());
+    }
+    // Consent covers a whole model, so both kinds are listed: a small loss must not hide a large one.
+    let losses = conversions.remaining([shortfall.unsaved, shortfall.unreadable].concat());
+    // A torn trial does not show that the missing records are back.
+    known.retain(|loss| shortfall.torn.contains(&loss.model));
+    let losses = merge(merge(losses, known), lost_in_last_attempt(facts));
+    let start = Start {
+        restores: conversions.proven.into_values().collect(),
+        survivors: Some(survivors(facts, reading)),
+        findings: evidence.findings,
+        ..Start::default()
+    };
+    Ok(Proposal { losses, start })
+}
+
+/// Whether a start without a trial would replace converted files with ones that only their writer
+/// is known to read, and the operator has not accepted that. A conversion needs a trial as its proof.
+fn is_conversion_at_stake(facts: &Facts) -> bool {
+    let mut convertible = facts.layout.convertible.iter();
+    facts.situation.undoes_conversion()
+        && facts.task.target != facts.writer
+        && convertible.any(|model| !facts.consent_covers(model))
+}
+
+/// Returns what the target has just lost. The rehearsal of a retry assumes that it would do so again.
+fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
+    match &facts.situation {
+        Situation::Fenced { lost_by_target, .. } if facts.is_rehearsal() => lost_by_target.clone(),
+        _ => Vec::new(),
+    }
+}
+
+/// Whether the target was rehearsed, and no record that needs a trial has appeared in memory since.
+fn is_rehearsed(facts: &Facts) -> bool {
+    facts.survivors().is_some_and(|survivors| {
+        let mut in_memory = lost_with_process(facts, survivors).into_iter();
+        // The name is enough here, because `other-files` covers only stored models.
+        in_memory.all(|loss| facts.task.policy.accepts(&loss.model))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::base::digest::Digest;
+    use aegis_updates_model::data::copy::CopyId;
+    use aegis_updates_model::data::reading::{Amount, Reading};
+    use aegis_updates_model::data::trial::TrialOutcome;
+    use aegis_updates_model::data::unknown::Unknown;
+
+    use super::*;
+    use crate::data::decision::decide;
+    use crate::data::evidence::Question;
+    use crate::data::evidence::facts::tests::stopped_node;
+
+    #[test]
+    fn torn_trial_keeps_a_known_loss() {
+        let mut facts = stopped_node(Digest::of(b"new"));
+        facts.task.is_rollback = false;
+        let missing = vec![Loss::new("keys", Amount::Uncounted)];
+        facts.situation = Situation::Exposed {
+            missing: missing.clone(),
+            suspect: Default::default(),
+        };
+        while let Err(Stop::Ask(Question::Trial(trial))) = propose(&facts) {
+            let outcome = TrialOutcome {
+                times: None,
+                steps: vec![Ok(Reading::default()); trial.binaries.len()],
+                torn: ["keys".to_owned()].into(),
+                stops: Vec::new(),
+            };
+            facts.answers.trials.insert(trial, Ok(outcome));
+        }
+        assert_eq!(propose(&facts).map(|it| it.losses), Ok(missing));
+    }
+
+    #[test]
+    fn skip_rehearsal_does_not_drop_a_conversion() {
+        let mut facts = stopped_node(Digest::of(b"new"));
+        facts.task.is_rollback = false;
+        facts.task.policy.skip_rehearsal = true;
+        facts.layout.convertible.insert("documents".to_owned());
+        facts.situation = Situation::Fenced {
+            copy: CopyId::numbered(1),
+            was_converted: true,
+            lost_by_target: Vec::new(),
+        };
+        assert!(propose(&facts).is_ok(), "the writer needs no conversion");
+
+        facts.task.target = Digest::of(b"old");
+        let Err(Stop::Ask(Question::Trial(trial))) = propose(&facts) else {
+            panic!("the old binary needs a trial");
+        };
+        let why = Unknown::unavailable("no sandbox");
+        facts.answers.trials.insert(trial, Err(why));
+        let Err(Stop::Objection(objection)) = decide(&facts) else {
+            panic!("the conversion is not proven");
+        };
+        let advice = "add --accept-loss documents --skip-rehearsal";
+        assert!(objection.to_string().ends_with(advice), "{objection}");
+
+        facts.task.policy.accept_loss.insert("documents".to_owned());
+        assert!(propose(&facts).is_ok());
+    }
+}

@@ -1,0 +1,261 @@
+//! Decides what happens to a node's data before a binary starts: nothing, a restore, a conversion
+//! or a refusal. Every update, restart, retry and rollback comes here.
+//!
+//! The module for the task's `RestoreChoice` proposes a start and lists its losses. Every proposal
+//! then passes `require_consent`, which refuses it unless `--accept-loss` covers each model with a loss.
+//! An automatic rollback accepts no loss, so it proceeds only if it keeps everything. The exception is
+//! a database without a data directory: see `without_directory`.
+//!
+//! `--accept-loss` covers the models that it names (`DataPolicy::accepts`). If it names `other-files`,
+//! it also covers `Layout::in_other_files`. `Facts::consent_covers` tests for both.
+
+mod conversion;
+pub(super) mod expiry;
+pub mod fence;
+mod forward;
+mod named_models;
+mod other_files;
+mod proposal;
+mod rollback;
+mod verification;
+
+use std::collections::BTreeSet;
+
+pub(super) use self::expiry::Reachable;
+pub(super) use self::other_files::finished_trial;
+pub(super) use self::proposal::consent;
+use self::proposal::{Proposal, keep_files, uncounted_changes};
+pub(super) use self::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
+use aegis_updates_model::data::{
+    Action, Amount, CopyId, CopyInfo, CopyKind, DataTask, Finding, Loss, Objection, Reading,
+    Restore, Start, Storage, Unknown, merge, models_of, newest,
+};
+
+use crate::data::evidence::{Facts, Live, Situation, Stop, lost_with_process};
+
+/// What a task restores.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum RestoreChoice {
+    /// `--restore-copy` restores the models in `--accept-loss`, and loses their later changes.
+    NamedModels(CopyId),
+    /// An update or a restart loses only what the target cannot read.
+    Nothing,
+    /// The rollback of `--back-up-data` restores every file, and loses all later changes.
+    WholeCopy(CopyId),
+    /// Any other rollback restores what can be neither read nor converted.
+    UnreadableModels,
+}
+
+/// Chooses what a task restores. It needs no counts, so it also serves a database that has none.
+pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreChoice {
+    let whole_copy = newest(copies, CopyKind::WholeDirectory, task.target);
+    match (&task.policy.restore_copy, whole_copy) {
+        (Some(copy), _) => RestoreChoice::NamedModels(copy.clone()),
+        (None, _) if !task.is_rollback => RestoreChoice::Nothing,
+        (None, Some(copy)) => RestoreChoice::WholeCopy(copy.clone()),
+        (None, None) => RestoreChoice::UnreadableModels,
+    }
+}
+
+/// Returns the permission to start, a fact that is still needed, or the reason to refuse.
+pub fn decide(facts: &Facts) -> Result<Start, Stop> {
+    match propose(facts).and_then(|proposal| add_common_losses(facts, proposal)) {
+        // This refusal would advise skipping the check that has just seen a loss.
+        Err(Stop::Objection(Objection::NotRehearsed(why))) if facts.has_seen_shortfall() => {
+            Err(Objection::Failed(why).into())
+        }
+        proposal => require_consent(facts, proposal?),
+    }
+}
+
+/// Confirms or refuses an earlier decision, now that the database has exited and saved everything.
+pub(super) fn decide_after_stop(facts: &Facts, start: &Start) -> Result<Start, Stop> {
+    let mut start = start.clone();
+    let losses = other_files::losses(facts, &mut start)?;
+    require_consent(facts, Proposal { losses, start })
+}
+
+/// Returns the start that the task calls for, and what it would lose of the stored models.
+fn propose(facts: &Facts) -> Result<Proposal, Stop> {
+    let mut proposed = match choose_restore(&facts.task, &facts.copies) {
+        _ if facts.layout.storage != Storage::Directory => keep_files(without_directory(facts)?),
+        RestoreChoice::NamedModels(copy) => named_models::propose(facts, &copy)?,
+        RestoreChoice::Nothing => forward::propose(facts)?,
+        RestoreChoice::WholeCopy(copy) => return propose_whole_copy(facts, &copy),
+        RestoreChoice::UnreadableModels => rollback::propose(facts)?,
+    };
+    // First undo what an unverified binary did. No client has written since, so this loses nothing.
+    if let Situation::Fenced { copy, .. } = &facts.situation {
+        proposed.start.restores.insert(0, Restore::everything(copy));
+    }
+    Ok(proposed)
+}
+
+/// Proposes the rollback of `roll --back-up-data`. An operator who requests it has confirmed that
+/// later writes are discarded, so only an automatic rollback counts them as a loss.
+fn propose_whole_copy(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
+    let losses = match facts.task.policy.recovery {
+        true => uncounted_changes(&facts.changed_since(copy)?),
+        false => Vec::new(),
+    };
+    let start = Start::on_whole_copy(copy);
+    Ok(Proposal { losses, start })
+}
+
+/// Adds what any start can lose: files that no model explains, unsaved records, and memory.
+fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop> {
+    let mut start = proposal.start;
+    let mut losses = merge(proposal.losses, other_files::losses(facts, &mut start)?);
+    // `Some` means that an export ran, even if it left nothing out. The target then need not read the
+    // models in memory from the files. `lost_with_process` adds what was left out.
+    if facts.left_by_export.is_some() {
+        losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
+    }
+    let unsaved = facts.counted().into_iter().flat_map(|live| &live.unsaved);
+    let unsaved = unsaved.map(|it| Loss::new(it, Amount::Unsaved)).collect();
+    let survivors = start.survivors.as_ref().or(facts.survivors());
+    let in_memory = lost_with_process(facts, survivors.unwrap_or(&BTreeSet::new()));
+    let losses = merge(merge(losses, unsaved), in_memory);
+    Ok(Proposal { losses, start })
+}
+
+/// Returns the proposed start if the policy accepts every loss.
+fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
+    let Proposal { losses, mut start } = proposal;
+    let policy = &facts.task.policy;
+    let (accepted, refused): (Vec<_>, Vec<_>) = losses
+        .into_iter()
+        .partition(|loss| facts.consent_covers(&loss.model));
+    if refused.is_empty() {
+        let accepted = accepted.into_iter().map(Finding::Accepted);
+        start.findings.extend(accepted);
+        return Ok(start);
+    }
+    let action = match facts.layout.storage {
+        _ if facts.task.is_rollback => Action::Rollback,
+        Storage::Memory => Action::RestartInMemory,
+        _ if refused.iter().any(|loss| is_caused_by_release(facts, loss)) => Action::BadRelease,
+        Storage::Directory | Storage::Unknown => Action::Restart,
+    };
+    // A refused login is the likely reason why a model was neither counted nor exported.
+    let needs_export = facts.layout.storage != Storage::Memory
+        && refused.iter().any(|loss| loss.amount == Amount::Uncounted);
+    let login = facts.live.failure().filter(|why| why.is_login());
+    Err(Stop::Objection(Objection::WouldLose {
+        action,
+        login: login.filter(|_| needs_export).cloned(),
+        consent: consent(policy, models_of(&refused)),
+        losses: refused,
+    }))
+}
+
+/// Whether a newer binary fails to read stored records that the current one reads. An older binary
+/// is not at fault for that, and any restart loses what is only in memory.
+fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
+    let task = &facts.task;
+    let is_upgrade =
+        task.target != facts.writer && !task.is_downgrade && task.policy.restore_copy.is_none();
+    let is_unread = match loss.amount {
+        Amount::Records { is_unsaved, .. } => !is_unsaved,
+        Amount::NotServed { .. } | Amount::Files(_) | Amount::Values(_) => true,
+        Amount::Changes { .. } | Amount::ChangesSince(_) | Amount::Unsaved | Amount::Uncounted => {
+            false
+        }
+    };
+    let was_missing = models_of(&facts.situation.missing()).contains(&loss.model);
+    is_upgrade && is_unread && !was_missing && !facts.layout.in_memory.contains(&loss.model)
+}
+
+/// Returns the losses of a database whose files cannot be copied.
+fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
+    let policy = &facts.task.policy;
+    if let Some(copy) = &policy.restore_copy {
+        return Err(Objection::NoSuchCopy(copy.clone()).into());
+    }
+    match (&facts.live, facts.layout.storage) {
+        // The verified process is gone, and its successor has not passed verification. Without a
+        // copy that is always `Exposed`, even if no client had access, so it is no evidence of writes.
+        // Counting a loss would block the automatic rollback of a failed release. The price is that
+        // a database in memory loses, without further consent, what clients did write to it.
+        _ if facts.situation != Situation::Verified => Ok(Vec::new()),
+        (Live::Stopped, _) => Ok(Vec::new()),
+        (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
+        (Live::Uncounted { .. }, Storage::Memory) => {
+            let stored = &facts.layout.restorable - &facts.layout.in_other_files;
+            let models = &stored | &facts.layout.in_memory;
+            Ok(Loss::of_each(&models, &Amount::Uncounted))
+        }
+        // The data may be in files, but no trial can run without knowing where.
+        (_, Storage::Unknown | Storage::Directory) if policy.skip_rehearsal => Ok(Vec::new()),
+        (_, Storage::Unknown | Storage::Directory) => {
+            let why = "it needs `database.data_dir` in this host's configuration";
+            Err(Objection::NotRehearsed(Unknown::unavailable(why)).into())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::base::digest::Digest;
+
+    use super::*;
+
+    #[test]
+    fn only_an_upgrade_that_loses_stored_records_is_a_bad_release() {
+        let [writer, newer] = ["writer", "newer"].map(|name| Digest::of(name.as_bytes()));
+        for (target, is_downgrade, model, is_unsaved, is_bad) in [
+            (newer, false, "documents", false, true),
+            (newer, true, "documents", false, false),
+            (writer, false, "documents", false, false),
+            (newer, false, "documents", true, false),
+            (newer, false, "vault", false, false),
+        ] {
+            let mut facts = crate::data::evidence::facts::tests::stopped_node(target);
+            facts.writer = writer;
+            facts.task.is_rollback = false;
+            facts.task.is_downgrade = is_downgrade;
+            facts.layout.in_memory.insert("vault".to_owned());
+            let amount = Amount::Records {
+                missing: 1,
+                total: 2,
+                items: Vec::new(),
+                is_unsaved,
+            };
+            let proposal = keep_files(vec![Loss::new(model, amount)]);
+            let Err(Stop::Objection(objection)) = require_consent(&facts, proposal) else {
+                panic!("the loss needs consent");
+            };
+            let text = objection.to_string();
+            assert_eq!(text.contains("Do not roll it"), is_bad, "{text}");
+            assert!(text.ends_with(&format!("--accept-loss {model}")), "{text}");
+        }
+    }
+
+    #[test]
+    fn restore_follows_the_task_and_the_targets_copies() {
+        use CopyKind::{BeforeUpdate, WholeDirectory};
+        use RestoreChoice::{NamedModels, Nothing, UnreadableModels, WholeCopy};
+        let [target, other] = ["target", "other"].map(|name| Digest::of(name.as_bytes()));
+        let id = CopyId::numbered;
+        for (named, is_rollback, kind, writer, expected) in [
+            (Some(2), false, BeforeUpdate, target, NamedModels(id(2))),
+            (Some(2), true, WholeDirectory, target, NamedModels(id(2))),
+            (None, false, WholeDirectory, target, Nothing),
+            (None, true, WholeDirectory, target, WholeCopy(id(1))),
+            (None, true, WholeDirectory, other, UnreadableModels),
+            (None, true, BeforeUpdate, target, UnreadableModels),
+        ] {
+            let mut task = DataTask::recovery(target);
+            task.is_rollback = is_rollback;
+            task.policy.restore_copy = named.map(id);
+            let copy = CopyInfo {
+                id: id(1),
+                kind,
+                binary: Some(writer),
+                created_unix_ms: 0,
+                bytes: 0,
+            };
+            assert_eq!(choose_restore(&task, &[copy]), expected);
+        }
+    }
+}

@@ -1,0 +1,548 @@
+//! Decides which files an update or a rollback would lose, from listings of the files.
+//!
+//! This module changes no file. Each result becomes a loss, which needs the operator's consent.
+//! An update loses the files that have `collapsed`. The rest of the module concerns rollbacks.
+//!
+//! The writer is the binary that runs now, and the target is the one that will. A trial starts and
+//! stops one of them on a scratch copy. An entry is a file or directory at the top of the data
+//! directory, and a binary that opens `wal/1` uses the whole entry `wal`.
+//!
+//! A log is a write-ahead log, whose records a start applies to the models. Three tests are distinct:
+//!
+//! | Test | The file |
+//! |---|---|
+//! | `has_wal_name` | Is named like a log, such as `wal/1` or `data.aof` |
+//! | `Comparison::is_log` | Is treated as a log: a restart empties it, or it `has_wal_name` and may be the database's |
+//! | `is_text_log` | Is named like diagnostic output, such as `server.log`. It never counts as `collapsed` |
+//!
+//! `is_log` wins over `is_text_log`: a `server.log` that a restart empties is treated as a write-ahead
+//! log, because its name does not prove that it holds no records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_model::data::{
+    OtherFiles, emptied, entry_of, family, filled, gained, has_wal_name, is_text_log, used_entries,
+};
+
+/// What is known about the files before a rollback or a restore.
+///
+/// `decision::other_files` fills it in one of two modes:
+///
+/// | The database | `now` | Trials |
+/// |---|---|---|
+/// | Is running | Equals `after_writer`: the writer's stop in a trial stands in for the real one | The target runs after the writer |
+/// | Is stopped | The files that the target will start on | Each binary runs alone on `now` |
+///
+/// While it runs, a log is therefore known only by its name, and `target_reads_less` is false.
+/// `Step::check_after_stop` applies the rule again in the second mode.
+pub struct Rollback<'a> {
+    /// The files after the current binary has exited.
+    pub now: &'a OtherFiles,
+    /// The files in the target's own copy, or in the one that is restored.
+    pub copy: &'a OtherFiles,
+    /// What the new release wrote before it served. Each update from the target can add two: its
+    /// rehearsal and its fenced start. Without any, all content counts as client writes.
+    pub baselines: Vec<&'a OtherFiles>,
+    /// What a start and a clean stop of the current binary leave of `now`, if that is known.
+    pub after_writer: Option<&'a OtherFiles>,
+    /// The same for the target.
+    pub after_target: Option<&'a OtherFiles>,
+    pub changes_binary: bool,
+    /// Single models return to the state of `copy`.
+    pub restores_models: bool,
+    /// The target counts fewer records in `now` than the current binary does.
+    pub target_reads_less: bool,
+}
+
+/// Why a file needs consent. A restore replaces a whole entry, so it also reverts the `Hidden` and
+/// safe files in the entry of a restored one. The replaced files are saved first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Risk {
+    /// The target ignores the file. It stays in place for the next update.
+    Hidden,
+    /// The target cannot use the file as it is, and it returns to the state of the copy. A log that
+    /// stayed would be replayed over newer data after the next update.
+    Unreadable,
+    /// The file is a log that does not belong to the restored models. It is restored with them.
+    Mismatched,
+}
+
+/// What a rollback does to a file that has changed since the copy. The first case that applies counts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Case {
+    /// It is no log, and replaces a file of the copy under a name that the target ignores. This case is
+    /// first, because only it also restores the old name.
+    Renamed,
+    /// It has client writes, the target ignores it, and the writer's trial shows that it is no log.
+    IgnoredModel,
+    /// It has client writes, and the target ignores it.
+    IgnoredPossibleLog,
+    /// It is a log with client writes, and the target reads fewer records.
+    UnappliedLog,
+    /// It has `collapsed` in the target's trial.
+    Destroyed,
+    /// It is a log with content, now or in the copy, and models are restored.
+    LogOfRestoredModels,
+    /// No trial shows that the target loses it, and it has no write to replay over a restored model.
+    Safe,
+}
+
+/// Whether a binary opened or deleted a file of an entry in its trial.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Usage {
+    Used,
+    Unused,
+    /// There was no trial, or it could not observe which files were opened.
+    Untried,
+}
+
+impl Usage {
+    fn of(path: &str, used_entries: Option<&BTreeSet<&str>>) -> Self {
+        match used_entries {
+            Some(entries) if entries.contains(entry_of(path)) => Self::Used,
+            Some(_) => Self::Unused,
+            None => Self::Untried,
+        }
+    }
+}
+
+/// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
+/// A file is exempt if it `has_wal_name` or `is_text_log`.
+pub fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
+    // A release may apply a log and then empty it. The models' counts show whether it did.
+    let mut paths = emptied(before, after);
+    paths.retain(|path| !has_wal_name(path) && !is_text_log(path));
+    paths.into_iter().map(str::to_owned).collect()
+}
+
+/// Returns the entries that have content.
+pub fn filled_entries(files: &OtherFiles) -> BTreeSet<String> {
+    filled(files)
+        .map(|(path, _)| entry_of(path).to_owned())
+        .collect()
+}
+
+impl Rollback<'_> {
+    /// Returns the files whose content the copy lacks, and the logs whose content only the copy has.
+    ///
+    /// Content is compared by `Measure`, because a save can write equal data as different bytes. Digits in
+    /// paths are ignored. These changes therefore go unseen:
+    ///
+    /// - In JSON: renamed keys, swapped values, and new values of floats or of the outermost object's scalars.
+    /// - In other files: one that keeps the length, the first byte and the sum of the bytes. In a file
+    ///   as small as a header, one that keeps the length.
+    /// - In a file too large to read: one that keeps the length, the first byte and the modification time.
+    ///
+    /// No later check finds them, unless they lower a count in `verify`. The copy that `save` makes
+    /// before the start holds them until it is deleted.
+    pub fn suspects(&self) -> BTreeSet<&str> {
+        let mut paths = gained(self.now, &[self.copy]);
+        // The target reads a file that every version has, and no version reads another user's.
+        paths.retain(|path| !self.now[*path].is_common);
+        if self.restores_models {
+            // The copy's models are incomplete without its log.
+            let saved = gained(self.copy, &[self.now]);
+            paths.extend(saved.into_iter().filter(|path| has_wal_name(path)));
+        }
+        paths
+    }
+
+    /// Returns the files that need consent.
+    pub fn risks(&self) -> BTreeMap<String, Risk> {
+        let comparison = Comparison::of(self);
+        let mut risks = BTreeMap::new();
+        for path in self.suspects() {
+            let risk = match comparison.case(path) {
+                Case::Renamed => {
+                    let old_names = comparison.vanished[&family(path)].iter().cloned();
+                    risks.extend(old_names.map(|name| (name, Risk::Unreadable)));
+                    Risk::Unreadable
+                }
+                Case::IgnoredModel => Risk::Hidden,
+                Case::IgnoredPossibleLog | Case::UnappliedLog | Case::Destroyed => Risk::Unreadable,
+                Case::LogOfRestoredModels => Risk::Mismatched,
+                Case::Safe => continue,
+            };
+            risks.insert(path.to_owned(), risk);
+        }
+        risks
+    }
+
+    /// Whether restoring `paths` brings back a log with records. The next start replays those over
+    /// every model, and so overwrites newer values in the models that were not restored.
+    pub fn revives_log(&self, paths: &[String]) -> bool {
+        let comparison = Comparison::of(self);
+        let is_restored = |path: &str| paths.iter().any(|it| entry_of(it) == entry_of(path));
+        filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
+    }
+
+    /// Returns the entries in which no later write can be hidden, provided that there are no risks now.
+    ///
+    /// New content is hidden only in an entry that the new release uses and the target does not. An
+    /// entry is therefore safe if the target uses it, or if the new release does not. That takes both
+    /// trials to show.
+    ///
+    /// The caller skips the whole rule if every suspect is in such an entry and none `has_wal_name`. That
+    /// saves two trials while the database is down, and rests on two assumptions:
+    ///
+    /// - No file becomes `Destroyed`: the target treats later content as it did the trial's.
+    /// - The entry has no log under another name. An entry that the writer's stop leaves empty is never
+    ///   returned, but a log that keeps a header, or shares its entry with other content, is missed.
+    ///
+    /// If either is wrong, only the counts in `verify` and the copy from `save` remain, as for `suspects`.
+    pub fn safe_entries(&self) -> BTreeSet<String> {
+        let comparison = Comparison::of(self);
+        let (Some(by_writer), Some(by_target)) = (comparison.by_writer, comparison.by_target)
+        else {
+            return BTreeSet::new();
+        };
+        let of_release = &by_writer | &comparison.introduced_entries;
+        let mut entries = self.after_writer.map(filled_entries).unwrap_or_default();
+        entries.retain(|it| by_target.contains(it.as_str()) || !of_release.contains(it.as_str()));
+        entries
+    }
+
+    /// Returns the entries that the new release was seen to create or open before it served.
+    ///
+    /// They are the release's even if a later trial does not open them, so this never makes an entry
+    /// safe. If opens were not observed, every entry that the copy lacks counts as created.
+    fn introduced(&self) -> BTreeSet<&str> {
+        let old: BTreeSet<&str> = self.copy.keys().map(|path| entry_of(path)).collect();
+        let files = self.baselines.iter().copied().flatten();
+        let own =
+            files.filter(|(path, file)| file.was_opened.unwrap_or(!old.contains(entry_of(path))));
+        own.map(|(path, _)| entry_of(path)).collect()
+    }
+}
+
+/// The differences between the listings of a `Rollback`, computed once for all files.
+struct Comparison<'a> {
+    rollback: &'a Rollback<'a>,
+    /// The files with content that the new release did not write before it served.
+    written_by_clients: BTreeSet<&'a str>,
+    /// The files that a start and a clean stop empty, as they do a log. `None` without a trial.
+    consumed: Option<BTreeSet<&'a str>>,
+    /// The files that have `collapsed` under the target and not the writer. `None` without a trial.
+    destroyed: Option<BTreeSet<String>>,
+    /// The files of the copy that no longer exist, by `family`.
+    vanished: BTreeMap<String, Vec<String>>,
+    /// The entries that the writer used in its trial. `None` if unknown.
+    by_writer: Option<BTreeSet<&'a str>>,
+    /// The same for the target.
+    by_target: Option<BTreeSet<&'a str>>,
+    copy_entries: BTreeSet<String>,
+    introduced_entries: BTreeSet<&'a str>,
+}
+
+impl<'a> Comparison<'a> {
+    fn of(rollback: &'a Rollback<'a>) -> Self {
+        let (now, copy) = (rollback.now, rollback.copy);
+        let (after_writer, after_target) = (rollback.after_writer, rollback.after_target);
+        // Without the writer's trial, the target is blamed for all that it empties.
+        let kept_by_writer = after_writer.unwrap_or(now);
+        let mut vanished = BTreeMap::<_, Vec<_>>::new();
+        for (path, _) in filled(copy).filter(|(path, _)| !now.contains_key(*path)) {
+            vanished.entry(family(path)).or_default().push(path.clone());
+        }
+        Self {
+            rollback,
+            written_by_clients: gained(now, &rollback.baselines),
+            // The writer knows its own log best. If it has no trial, a file that the target empties
+            // may be a log too. It also counts as `destroyed`, unless `collapsed` exempts its name.
+            // Only counts show whether the target applied a file that `has_wal_name`: `UnappliedLog`
+            // compares them if both binaries have a trial, and `procedure::verify` does after the start.
+            consumed: after_writer.or(after_target).map(|it| emptied(now, it)),
+            destroyed: after_target.map(|it| BTreeSet::from_iter(collapsed(kept_by_writer, it))),
+            vanished,
+            by_writer: after_writer.and_then(|it| used_entries(now, it)),
+            by_target: after_target.and_then(|it| used_entries(now, it)),
+            copy_entries: filled_entries(copy),
+            introduced_entries: rollback.introduced(),
+        }
+    }
+
+    fn case(&self, path: &str) -> Case {
+        let is_log = self.is_log(path);
+        let is_ignored = self.is_ignored(path);
+        let has_writes = self.written_by_clients.contains(path);
+        let has_content = has_writes || self.copy_has_entry_of(path);
+        if is_ignored && !is_log && self.vanished.contains_key(&family(path)) {
+            Case::Renamed
+        } else if has_writes && is_ignored && !is_log && self.rollback.after_writer.is_some() {
+            Case::IgnoredModel
+        } else if has_writes && is_ignored {
+            Case::IgnoredPossibleLog
+        } else if has_writes && is_log && self.rollback.target_reads_less {
+            Case::UnappliedLog
+        } else if self.destroyed.as_ref().is_some_and(|it| it.contains(path)) {
+            Case::Destroyed
+        } else if is_log && self.rollback.restores_models && has_content {
+            Case::LogOfRestoredModels
+        } else {
+            Case::Safe
+        }
+    }
+
+    /// Whether a restart empties the file, or it is named like a log and may be the database's.
+    fn is_log(&self, path: &str) -> bool {
+        let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
+        // Neither binary touches the entry, so it is an operator's, whatever its name.
+        let is_foreign = !self.introduced_entries.contains(entry_of(path))
+            && Usage::of(path, self.by_writer.as_ref()) == Usage::Unused
+            && Usage::of(path, self.by_target.as_ref()) == Usage::Unused;
+        is_consumed || (has_wal_name(path) && !is_foreign)
+    }
+
+    /// Whether the writer needs the file, and the target is another binary that does not use it.
+    fn is_ignored(&self, path: &str) -> bool {
+        let writer_needs = match Usage::of(path, self.by_writer.as_ref()) {
+            // It was seen to use the entry before it served, which a later trial cannot refute.
+            _ if self.introduced_entries.contains(entry_of(path)) => true,
+            Usage::Used => true,
+            Usage::Unused => false,
+            // It is assumed to need every log, and all that has appeared since the update.
+            Usage::Untried => self.is_log(path) || !self.copy_has_entry_of(path),
+        };
+        let target_uses = match Usage::of(path, self.by_target.as_ref()) {
+            Usage::Used => true,
+            Usage::Unused => false,
+            // The copy holds the files as the target left them, so it is assumed to know only those.
+            Usage::Untried => self.copy_has_entry_of(path),
+        };
+        self.rollback.changes_binary && writer_needs && !target_uses
+    }
+
+    /// Whether the copy has content in the file's top-level entry, under any file name.
+    fn copy_has_entry_of(&self, path: &str) -> bool {
+        self.copy_entries.contains(entry_of(path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::data::other_files::OtherFile;
+
+    use super::Risk::{Hidden, Mismatched, Unreadable};
+    use super::*;
+
+    /// Parses `PATH=TEXT …`. `x*9` repeats a text, and `!PATH` is a file that the binary opened.
+    fn files(text: &str) -> OtherFiles {
+        let file = |word: &str| {
+            let (path, text) = word.split_once('=').unwrap();
+            let (text, times) = text.split_once('*').unwrap_or((text, "1"));
+            let file = OtherFile {
+                was_opened: Some(path.starts_with('!')),
+                is_common: path.ends_with("settings"),
+                ..OtherFile::of(text.repeat(times.parse().unwrap()).as_bytes())
+            };
+            (path.trim_start_matches('!').to_owned(), file)
+        };
+        text.split_whitespace().map(file).collect()
+    }
+
+    #[test]
+    fn update_loses_only_files_that_vanish_or_collapse() {
+        for (after_old, after_new, is_lost) in [
+            ("m=[1]", "", true),
+            ("m=[1]", r#"m={"items":[]}"#, true),
+            (r#"m={"v":1,"items":[7]}"#, r#"m={"v":2,"items":[]}"#, true),
+            ("m=N*200", r#"m={"v":2,"items":[]}"#, true),
+            ("m=N*200", "m=\0*200", true),
+            ("m=N*200", "m=Z*20", true),
+            ("m=N*9000", "m=N*170", true),
+            ("d/a=[1] d/b=[2]", "d/a=[1]", true),
+            ("m=N*200", "m.corrupt=N*200", true),
+            ("m=[1] m.bak=[1]", "m.bak=[1]", true),
+            (r#"m={"items":[]}"#, "", false),
+            ("queues/1.log=x", "", true),
+            ("db.log=x*90", "db.log=", false),
+            ("m=[1,2]", "m=[2,1]", false),
+            ("m=x*90000", "m=N*170", false),
+            ("m.json=x*900", "m.json.zst=N*60", false),
+            ("d/1.seg=x*90 d/2.seg=x*90", "d/3.seg=x*150", false),
+            ("oplog/1.log=x*90", "oplog/2.log=", false),
+        ] {
+            let lost = collapsed(&files(after_old), &files(after_new));
+            assert_eq!(!lost.is_empty(), is_lost, "{after_old} -> {after_new}");
+        }
+    }
+
+    /// Returns the first case and the first risk of a row with these columns:
+    ///
+    /// `copy | baseline | now | after_writer | after_target | flag`
+    ///
+    /// The first five are listings of `Rollback`, as `files` parses them. A blank has no files, and `?`
+    /// had no trial. The flag `restores` sets `restores_models`, and `less` sets `target_reads_less`.
+    fn judge(row: &str) -> (Option<Case>, Option<Risk>) {
+        let columns: Vec<&str> = row.split('|').map(str::trim).collect();
+        let [copy, baseline, now] = [0, 1, 2].map(|it| files(columns[it]));
+        let [writer, target] = [3, 4].map(|it| (columns[it] != "?").then(|| files(columns[it])));
+        let rollback = Rollback {
+            now: &now,
+            copy: &copy,
+            baselines: vec![&baseline],
+            after_writer: writer.as_ref(),
+            after_target: target.as_ref(),
+            changes_binary: true,
+            restores_models: columns[5] == "restores",
+            target_reads_less: columns[5] == "less",
+        };
+        let suspect = rollback.suspects().pop_first();
+        let case = suspect.map(|path| Comparison::of(&rollback).case(path));
+        (case, rollback.risks().into_values().next())
+    }
+
+    #[test]
+    fn rollback_needs_consent_only_for_content_that_the_target_would_miss() {
+        for (name, row, expected) in [
+            (
+                "new model with client writes",
+                "| !m=[] | m=[1] | !m=[1] | m=[1] |",
+                Some(Hidden),
+            ),
+            (
+                "new model without a baseline",
+                "| | m=[1] | !m=[1] | m=[1] |",
+                Some(Hidden),
+            ),
+            (
+                "new model with a changed value",
+                "| !m=[1] | m=[2] | !m=[2] | m=[2] |",
+                Some(Hidden),
+            ),
+            (
+                "new model without records",
+                r#"| | m={"items":{},"clock":1} | ? | ? |"#,
+                None,
+            ),
+            (
+                "unchanged since the baseline",
+                "| !m=N*170 | m=N*170 | ? | ? |",
+                None,
+            ),
+            ("only reordered", "| !m=[1,2] | m=[2,1] | ? | ? |", None),
+            (
+                "only a timestamp changed",
+                r#"| !m={"at":9} | m={"at":10} | ? | ? |"#,
+                None,
+            ),
+            (
+                "left behind by an earlier rollback",
+                "m=[1] | !m=[1] | m=[1,2] | ? | m=[1,2] |",
+                Some(Unreadable),
+            ),
+            (
+                "both binaries have the model",
+                "m=[] | !m=[] | m=[1] | !m=[1] | !m=[1] |",
+                None,
+            ),
+            (
+                "emptied by the target",
+                "m=[1] | !m=N*60 | m=N*60 | !m=N*60 | !m=[] |",
+                Some(Unreadable),
+            ),
+            (
+                "renamed by the new release",
+                "m=[1] | !m.z=N | m.z=N | !m.z=N | m.z=N |",
+                Some(Unreadable),
+            ),
+            (
+                "operator's notes",
+                "| | notes=x | notes=x | notes=x |",
+                None,
+            ),
+            (
+                "text log",
+                "db.log=x | db.log=x | db.log=xx | ? | db.log=xx | restores",
+                None,
+            ),
+            (
+                "text log that a restart empties",
+                "db.log=x | | db.log=xx | !db.log= | !db.log= | restores",
+                Some(Mismatched),
+            ),
+            (
+                "text log that only the target empties",
+                "db.log=x | | db.log=xx | !db.log=xx | !db.log= | restores",
+                None,
+            ),
+            (
+                "operator's journal, and fewer records",
+                "| | journal/a=x | journal/a=x | journal/a=x | less",
+                None,
+            ),
+            (
+                "operator's journal, and a restore",
+                "| | journal/a=x | journal/a=x | journal/a=x | restores",
+                None,
+            ),
+            ("file of every version", "| | settings=[1] | ? | ? |", None),
+            (
+                "empty rotated log",
+                "| !oplog/1= | oplog/2= | ? | ? | restores",
+                None,
+            ),
+            (
+                "rotated log with only a header",
+                "| !oplog/1=head | oplog/2=head | ? | ? | restores",
+                None,
+            ),
+            (
+                "ignored log, known by its name",
+                "| !oplog/1= | oplog/2=x | ? | oplog/2=x |",
+                Some(Unreadable),
+            ),
+            (
+                "ignored log, known by being consumed",
+                "| !q= | q=x | !q= | q=x |",
+                Some(Unreadable),
+            ),
+            (
+                "log that the target applies",
+                "q= | !q= | q=x | !q= | !q= |",
+                None,
+            ),
+            (
+                "log that the target drops",
+                "q= | !q= | q=x | !q= | !q= | less",
+                Some(Unreadable),
+            ),
+            (
+                "log that is newer than the restored models",
+                "q= | !q= | q=x | !q= | !q= | restores",
+                Some(Mismatched),
+            ),
+            (
+                "log that the target applies and rotates",
+                "oplog/1= | | oplog/2=x | ? | !oplog/3= |",
+                None,
+            ),
+            (
+                "log that the restored models need",
+                "oplog/1=x | | oplog/2= | ? | ? | restores",
+                Some(Mismatched),
+            ),
+        ] {
+            assert_eq!(judge(row).1, expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn first_matching_row_names_the_case() {
+        for (row, expected) in [
+            ("m=[1] | | m.z=N | !m.z=N | m.z=N |", Case::Renamed),
+            ("| | m=[1] | !m=[1] | m=[1] |", Case::IgnoredModel),
+            ("| | m=[1] | ? | m=[1] |", Case::IgnoredPossibleLog),
+            ("| !q= | q=x | !q= | q=x | less", Case::IgnoredPossibleLog),
+            ("q= | !q= | q=x | !q= | !q= | less", Case::UnappliedLog),
+            ("m=[1] | | m=N*60 | !m=N*60 | !m=[] |", Case::Destroyed),
+            (
+                "q= | | q=x | !q= | !q= | restores",
+                Case::LogOfRestoredModels,
+            ),
+            ("| | notes=x | notes=x | notes=x |", Case::Safe),
+        ] {
+            assert_eq!(judge(row).0, Some(expected), "{row}");
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! Decides whether a node may have missed writes that its peers replicated, and when to report it.
+//!
+//! Aegis sends each write three times and never again. The host's listener stores the writes that
+//! arrive while the database's port is closed, and its `Report` has the outcome. `Watch` finds the
+//! outages that no listener covered. Row counts do not show a missed update, and Aegis never
+//! replicates some writes, so a difference in them is only a `Note`.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::data::{CLIENT_WAIT, Items, LossCause, LostData};
+use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::progress::{Progress, Status};
+use aegis_updates_model::plans::spec::Kind;
+use serde::{Deserialize, Serialize};
+
+/// How long a peer waits for a response. After a longer pause, a write may be missing or repeated.
+pub const PAUSE_MAX_MS: u64 = 5_000;
+/// Each attempt waits 5 s for a response, so the last one begins after this long.
+const LAST_ATTEMPT_MS: u64 = 10_000;
+const GIVES_UP_MS: u64 = 15_000;
+/// Time in which the daemon made no observation does not count as a stall beyond this.
+const SAMPLE_GAP_MAX_MS: u64 = 2_000;
+
+const MAY_MISS: &str = "so replicated writes may be missing";
+const RATE_LIMIT: &str = "Aegis itself drops replicated writes above 100 statements a minute, and never replicates transactions or statements with parameters";
+
+/// What a host needs to know about an active plan that may restart its database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ActivePlan {
+    pub id: PlanId,
+    pub accepts_loss: bool,
+    /// A reported loss would pause the plan, and a paused plan rolls no failed node back. The host
+    /// therefore keeps a possible loss until the plan has ended, paused or begun its rollback.
+    /// Meanwhile, its health samples show the loss.
+    pub defers_reports: bool,
+    /// The node's update or rollback has been granted, and has not ended.
+    pub is_node_in_progress: bool,
+}
+
+impl ActivePlan {
+    /// Returns `None` if the plan does not protect this node's replicated writes.
+    pub fn of(plan: &Plan, node: &NodeName) -> Option<Self> {
+        let policy = plan.data.as_ref().filter(|policy| !policy.rehearse_only)?;
+        let mut policies = plan.rollback_data.iter().chain([policy]);
+        let is_granted = |it: &Progress| {
+            matches!(
+                it.status,
+                Status::Updating { .. } | Status::RollingBack { .. }
+            )
+        };
+        (plan.kind != Kind::Drain && plan.backup_to_restore(node).is_none()).then(|| Self {
+            id: plan.id,
+            accepts_loss: policies.any(|policy| policy.accepts(REPLICATED_WRITES)),
+            defers_reports: plan.is_advancing() && plan.can_roll_back(),
+            is_node_in_progress: plan.nodes.get(node).is_some_and(is_granted),
+        })
+    }
+
+    /// Whether the listener runs, given the last plan that stopped this database.
+    ///
+    /// The standby exists for a crash of what the plan has started. On another node, an operator may
+    /// be replacing the data with a peer's, and a replay would apply those writes twice.
+    pub fn needs_listener(self, restarted_by: Option<PlanId>) -> bool {
+        self.is_node_in_progress || restarted_by == Some(self.id)
+    }
+}
+
+/// One observation of a node that peers replicate to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Sample {
+    pub at_ms: u64,
+    pub receivers: Receivers,
+    /// The listener takes every write, even if the database's port is open.
+    pub is_diverted: bool,
+    /// How long the latest health probe waited, if it got no response.
+    pub unanswered_ms: Option<u64>,
+}
+
+/// Identifies who can receive a write. Each number changes when its process is replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receivers {
+    /// `None` while the database's port is closed.
+    pub database: Option<u64>,
+    pub listener: Option<u64>,
+}
+
+/// Follows a node through a plan. It is stored, so it also finds a restart that no daemon saw.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Watch {
+    last: Option<Receivers>,
+    /// The current outage has been returned already.
+    is_noted: bool,
+    /// The time of the last sample, and how long the database had not responded by then.
+    #[serde(skip)]
+    stall: Option<(u64, u64)>,
+}
+
+impl Watch {
+    /// Returns a note, once per outage, if peers may have given up a write since the last sample.
+    pub fn observe(&mut self, sample: Sample) -> Option<Note> {
+        let now = sample.receivers;
+        let last = self.last.replace(now).unwrap_or(now);
+        let stayed_open = now.database.is_some() && now.database == last.database;
+        let was_covered = now.listener.is_some() && now.listener == last.listener;
+        let stalled_ms = self.stall.map(|(at_ms, stalled_ms)| {
+            stalled_ms + sample.at_ms.saturating_sub(at_ms).min(SAMPLE_GAP_MAX_MS)
+        });
+        let is_direct = stayed_open && !sample.is_diverted;
+        let unanswered_ms = sample.unanswered_ms.filter(|_| is_direct);
+        self.stall = unanswered_ms.map(|waited_ms| (sample.at_ms, stalled_ms.unwrap_or(waited_ms)));
+        // An exit or a fence cuts the waiting attempt off, so the peer needs another one.
+        let limit_ms = if is_direct {
+            GIVES_UP_MS
+        } else {
+            LAST_ATTEMPT_MS
+        };
+        let note = match stalled_ms {
+            _ if !stayed_open && !was_covered => Some(Note::Down),
+            Some(for_ms) if for_ms >= limit_ms => Some(Note::Hung { for_ms }),
+            _ => None,
+        };
+        let was_noted = std::mem::replace(&mut self.is_noted, note.is_some());
+        note.filter(|_| !was_noted)
+    }
+}
+
+/// What happened to the writes that a listener received.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub replayed: u64,
+    pub rejected: u64,
+    /// Writes that were sent without a response, and may or may not have been applied.
+    pub in_doubt: u64,
+    /// Requests that were refused because the store was full. Peers send each write up to three times.
+    pub dropped: u64,
+    /// A listener ended before it had delivered its writes.
+    pub interrupted: bool,
+    /// New writes were let past the stored ones, because the replay could not catch up.
+    pub reordered: bool,
+    /// The listener did not run for longer than a peer waits, as on a suspended host.
+    pub paused: bool,
+}
+
+impl Report {
+    /// Statements can contain stored values, so the notes name the `skipped` directory instead.
+    pub fn notes(&self, skipped: &str) -> Vec<Note> {
+        let notes = [
+            (self.replayed > 0).then_some(Note::Replayed(self.replayed)),
+            (self.rejected > 0).then(|| Note::Rejected(self.rejected, skipped.to_owned())),
+            (self.in_doubt > 0).then(|| Note::InDoubt(self.in_doubt, skipped.to_owned())),
+            (self.dropped > 0).then_some(Note::StoreFull(self.dropped)),
+            self.interrupted.then_some(Note::Interrupted),
+            self.reordered.then_some(Note::Reordered),
+            self.paused.then_some(Note::Paused),
+        ];
+        notes.into_iter().flatten().collect()
+    }
+}
+
+/// A finding about replicated writes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Note {
+    #[error("replicated writes stored and replayed: {0}")]
+    Replayed(u64),
+    #[error("replicated writes that the database rejected: {0}; see {1}")]
+    Rejected(u64, String),
+    #[error("replicated writes that may not have been applied, and were not resent: {0}; see {1}")]
+    InDoubt(u64, String),
+    #[error("replicated writes are missing: the store was full and refused {0} requests")]
+    StoreFull(u64),
+    #[error("the write listener was interrupted, {MAY_MISS}")]
+    Interrupted,
+    #[error(
+        "the replay could not keep up, so new replicated writes were applied before older ones"
+    )]
+    Reordered,
+    #[error("the host, or aegis-updates on it, did not run for over 5s, {MAY_MISS}")]
+    Paused,
+    /// It is unknown from which address this peer connects, so its writes may have waited as a client's do.
+    #[error("the address from which peer {0} connects is unknown, {MAY_MISS} or out of order")]
+    Unmeasured(String),
+    #[error("the database was down without a write listener, {MAY_MISS}")]
+    Down,
+    #[error("the database was started without a write listener, {MAY_MISS} or out of order")]
+    SteppedAside,
+    /// Aegis does not count a peer's statements separately.
+    #[error("the failing statements can include those of peers, {MAY_MISS}")]
+    StatementsFailed,
+    #[error(
+        "the restart stalled or took over {CLIENT_WAIT}, so any direct clients were refused for part of it"
+    )]
+    ClientsRefused,
+    /// No client was refused.
+    #[error("clients were held for at most {seconds} s")]
+    ClientsHeld { seconds: u64 },
+    #[error("the database did not respond for {}s, {MAY_MISS}", .for_ms / 1000)]
+    Hung { for_ms: u64 },
+    #[error("table {table} has {} rows than on {peer}; {RATE_LIMIT}", describe_gap(*.rows))]
+    RowGap {
+        peer: String,
+        table: String,
+        rows: i64,
+    },
+}
+
+impl Note {
+    /// Returns the loss to report for this finding, if any.
+    pub fn loss(&self, is_accepted: bool) -> Option<LostData> {
+        let (records, cause) = match self {
+            Self::ClientsRefused
+            | Self::ClientsHeld { .. }
+            | Self::Replayed(_)
+            | Self::RowGap { .. } => return None,
+            // A peer sends only statements that it has applied. The listener's acknowledgement ended
+            // its retries, and the replay may meet other rows or another binary. Aegis's error is too
+            // vague to rule that out.
+            Self::Rejected(writes, _) | Self::InDoubt(writes, _) => {
+                (Some(*writes), LossCause::Interrupted)
+            }
+            Self::Interrupted
+            | Self::Paused
+            | Self::Unmeasured(_)
+            | Self::Down
+            | Self::SteppedAside
+            | Self::StatementsFailed
+            | Self::Hung { .. } => (None, LossCause::Interrupted),
+            Self::StoreFull(_) => (None, LossCause::StoreFull),
+            Self::Reordered => (None, LossCause::Reordered),
+        };
+        (!is_accepted).then(|| LostData::new(REPLICATED_WRITES, records, cause))
+    }
+}
+
+/// Whether a loss must pause the plan at once, because it is certain and the next node's restart
+/// would repeat it.
+pub fn pauses_plan(loss: &LostData) -> bool {
+    loss.cause == LossCause::StoreFull
+}
+
+fn describe_gap(rows: i64) -> String {
+    let direction = if rows < 0 { "fewer" } else { "more" };
+    format!("{} {direction}", rows.abs())
+}
+
+/// This node's row count minus the peer's, by peer and table, for the tables in which they differ.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowGaps(BTreeMap<String, BTreeMap<String, i64>>);
+
+impl RowGaps {
+    pub fn between(local: &Items, peers: impl IntoIterator<Item = (String, Items)>) -> Self {
+        let gaps_to = |remote: &Items| {
+            let gap = |table: &String| {
+                let rows = |items: &Items| items.get(table).map_or(0, |rows| rows.cast_signed());
+                let gap = rows(local) - rows(remote);
+                (gap != 0).then(|| (table.clone(), gap))
+            };
+            local.keys().chain(remote.keys()).filter_map(gap).collect()
+        };
+        let gaps_by_peer = |(peer, remote): (String, Items)| (peer, gaps_to(&remote));
+        Self(peers.into_iter().map(gaps_by_peer).collect())
+    }
+
+    /// Keeps the gaps that a later comparison also found. The others were writes in flight.
+    pub fn confirm(&mut self, later: &Self) {
+        for (peer, tables) in &mut self.0 {
+            tables.retain(|table, rows| later.has(peer, table, *rows));
+        }
+    }
+
+    /// Describes the gaps that have appeared or changed.
+    pub fn since(&self, before: &Self) -> Vec<Note> {
+        let mut notes = Vec::new();
+        for (peer, tables) in &self.0 {
+            for (table, &rows) in tables {
+                if !before.has(peer, table, rows) {
+                    let (peer, table) = (peer.clone(), table.clone());
+                    notes.push(Note::RowGap { peer, table, rows });
+                }
+            }
+        }
+        notes
+    }
+
+    fn has(&self, peer: &str, table: &str, rows: i64) -> bool {
+        self.0.get(peer).and_then(|tables| tables.get(table)) == Some(&rows)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each character is a second. A letter names a process, and `-` is none. In upper case, the
+    /// database does not respond, or the listener diverts. A space is a second without a sample.
+    fn watch(database: &str, listener: &str) -> Vec<Note> {
+        let id = |it: u8| (it != b'-').then_some(it.to_ascii_lowercase().into());
+        let seconds = (0..).zip(database.bytes().zip(listener.bytes().cycle()));
+        let samples = seconds.filter(|(_, (database, _))| *database != b' ');
+        let samples = samples.map(|(second, (database, listener))| Sample {
+            at_ms: second * 1000,
+            receivers: Receivers {
+                database: id(database),
+                listener: id(listener),
+            },
+            is_diverted: listener.is_ascii_uppercase(),
+            unanswered_ms: (!database.is_ascii_lowercase()).then_some(0),
+        });
+        let mut watch = Watch::default();
+        samples.filter_map(|sample| watch.observe(sample)).collect()
+    }
+
+    #[test]
+    fn only_unprotected_outages_are_noted() {
+        let hung = |for_ms| vec![Note::Hung { for_ms }];
+        for (database, listener, expected) in [
+            ("aaaa", "-", vec![]),
+            ("a--b", "xxXX", vec![]),
+            ("aaa-b", "X-YYY", vec![]),
+            ("a  b", "x", vec![]),
+            ("a--b", "-", vec![Note::Down]),
+            ("a--b", "XXYY", vec![Note::Down]),
+            ("a  b", "x--y", vec![Note::Down]),
+            ("--a", "-xx", vec![Note::Down]),
+            ("a-bb-c", "-", vec![Note::Down, Note::Down]),
+            ("aAAAAAAAAAAAAAAaAAAa", "x", vec![]),
+            ("aAAAAAAAAAAAAAAAAAAa", "x", hung(15_000)),
+            ("aAAAAAAAAAAAAAAAAAAa", "X", vec![]),
+            ("aA                 a", "x", vec![]),
+            ("aAAAAAAAAA-b", "x", vec![]),
+            ("aAAAAAAAAAA-b", "x", hung(10_000)),
+            ("aAAAAAAAAAAAA", "xxxxxxxxxxxXX", hung(10_000)),
+        ] {
+            assert_eq!(watch(database, listener), expected, "{database} {listener}");
+        }
+    }
+
+    #[test]
+    fn report_yields_losses_unless_they_are_accepted() {
+        for (report, expected) in [
+            (r#"{"replayed":3}"#, None),
+            (
+                r#"{"replayed":3,"rejected":1}"#,
+                Some((Some(1), LossCause::Interrupted, false)),
+            ),
+            (
+                r#"{"in_doubt":2}"#,
+                Some((Some(2), LossCause::Interrupted, false)),
+            ),
+            (
+                r#"{"interrupted":true}"#,
+                Some((None, LossCause::Interrupted, false)),
+            ),
+            (
+                r#"{"reordered":true}"#,
+                Some((None, LossCause::Reordered, false)),
+            ),
+            (
+                r#"{"paused":true}"#,
+                Some((None, LossCause::Interrupted, false)),
+            ),
+            (r#"{"dropped":6}"#, Some((None, LossCause::StoreFull, true))),
+        ] {
+            let notes = serde_json::from_str::<Report>(report).unwrap().notes("");
+            let loss = |is_accepted| notes.iter().find_map(|note| note.loss(is_accepted));
+            let found = loss(false).map(|it| (it.records, it.cause, pauses_plan(&it)));
+            assert_eq!((found, loss(true)), (expected, None), "{report}");
+        }
+    }
+
+    #[test]
+    fn only_new_and_lasting_row_gaps_are_noted() {
+        let table = |rows| Items::from([("t".to_owned(), rows)]);
+        let gaps = |rows| RowGaps::between(&table(rows), [("n2".to_owned(), table(5))]);
+        for (before, first, second, expected) in [
+            (5, 5, 5, ""),
+            (5, 4, 5, ""),
+            (3, 3, 3, ""),
+            (3, 5, 5, ""),
+            (3, 2, 2, "table t has 3 fewer rows than on n2"),
+            (5, 7, 7, "table t has 2 more rows than on n2"),
+        ] {
+            let mut found = gaps(first);
+            found.confirm(&gaps(second));
+            let notes = found.since(&gaps(before));
+            assert_eq!(
+                notes
+                    .iter()
+                    .map(Note::to_string)
+                    .collect::<String>()
+                    .split(';')
+                    .next(),
+                Some(expected)
+            );
+            assert!(notes.iter().all(|note| note.loss(false).is_none()));
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! Names the situation that a node's data is in, which determines the files that can be trusted.
+//!
+//! Only `Fenced` lets a copy replace the live files without consent, and it needs proof that no
+//! client has written. Any doubt yields `Exposed`.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{CopyId, Fence, Loss, is_unbroken};
+
+use crate::data::records::{Records, Restart};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Situation {
+    /// Only a verified binary has run on the live files. Ends with the next planned start.
+    Verified,
+    /// An unverified binary has run, and clients were shut out throughout. The live files may be
+    /// damaged, and hold nothing that `copy` lacks. Ends with the verification or the fence.
+    Fenced {
+        copy: CopyId,
+        /// Restoring the copy undoes a conversion that an earlier attempt made.
+        was_converted: bool,
+        /// What the unverified binary lost, if the task retries that same binary.
+        lost_by_target: Vec<Loss>,
+    },
+    /// An unverified binary has run, and clients may have written to it. The live files lack
+    /// `missing`, and no copy is known to be current. Ends with the verification.
+    Exposed {
+        missing: Vec<Loss>,
+        /// The models that an earlier attempt lacked, unless that loss was accepted. New records
+        /// can hide it from a count.
+        suspect: BTreeSet<String>,
+    },
+}
+
+impl Situation {
+    /// `in_memory` are the models that the host carries from one process to the next.
+    pub fn of(
+        records: &Records,
+        fence: Option<&Fence>,
+        target: Digest,
+        in_memory: &BTreeSet<String>,
+    ) -> Self {
+        let restart = match records.restart() {
+            Some(Restart::Planned(_)) | None => return Self::Verified,
+            // The restore of a `--back-up-data` copy gives a verified binary its own files back.
+            // Half-restored files reach a decision only if it replaces all of them, or if their copy
+            // is gone and they are all that is left: see `Step::require_repair`.
+            Some(restart) if restart.restores_backup() => return Self::Verified,
+            Some(restart) => restart,
+        };
+        let mut missing = restart.missing().to_vec();
+        if records.carry().is_import_due() {
+            // These records are not lost: the export still has them, and the next process gets them.
+            missing.retain(|loss| !in_memory.contains(&loss.model));
+        }
+        match &restart.origin().copy {
+            Some((copy, then)) if is_unbroken(then.as_ref(), fence) => {
+                let is_retry = restart.last_binary() == target && target != restart.origin().binary;
+                Self::Fenced {
+                    copy: copy.clone(),
+                    was_converted: restart.has_converted(),
+                    lost_by_target: if is_retry { missing } else { Vec::new() },
+                }
+            }
+            _ => Self::Exposed {
+                missing,
+                suspect: restart.suspect() - restart.accepted(),
+            },
+        }
+    }
+
+    /// Whether the return to the copy undoes a conversion, which must then be repeated.
+    pub(crate) const fn undoes_conversion(&self) -> bool {
+        matches!(self, Self::Fenced { was_converted, .. } if *was_converted)
+    }
+
+    /// Returns what those files are known to lack.
+    pub fn missing(&self) -> Vec<Loss> {
+        match self {
+            Self::Exposed { missing, .. } => missing.clone(),
+            Self::Verified | Self::Fenced { .. } => Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::data::reading::Amount;
+
+    use super::*;
+    use crate::data::records::tests::load;
+
+    #[test]
+    fn copy_is_current_only_behind_an_unbroken_fence() {
+        let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
+        let fence = |name: &str| (!name.is_empty()).then(|| Fence(name.to_owned()));
+        let lost = || vec![Loss::new("keys", Amount::Uncounted)];
+        let exposed = || Situation::Exposed {
+            missing: lost(),
+            suspect: ["documents".to_owned()].into(),
+        };
+        let fenced = |lost_by_target| Situation::Fenced {
+            copy: CopyId::numbered(1),
+            was_converted: false,
+            lost_by_target,
+        };
+        for (started, fence_of_copy, fence_now, target, expected) in [
+            (None, Some("a"), "a", new, Situation::Verified),
+            (Some(new), Some("a"), "a", old, fenced(Vec::new())),
+            (Some(new), Some("a"), "a", new, fenced(lost())),
+            (Some(old), Some("a"), "a", old, fenced(Vec::new())),
+            (Some(new), Some("a"), "b", old, exposed()),
+            (Some(new), Some("a"), "", old, exposed()),
+            (Some(new), Some(""), "", old, exposed()),
+            (Some(new), None, "a", old, exposed()),
+        ] {
+            let copy = fence_of_copy.map(|name| (CopyId::numbered(1), fence(name)));
+            let records = load(serde_json::json!({
+                "origin": { "binary": old, "copy": copy },
+                "started": started,
+                "missing": lost(),
+                "suspect": ["documents", "sql"],
+                "accepted": ["sql"],
+            }));
+            let now = fence(fence_now);
+            let actual = Situation::of(&records, now.as_ref(), target, &BTreeSet::new());
+            assert_eq!(actual, expected, "{fence_of_copy:?}, then {fence_now:?}");
+        }
+    }
+}

@@ -1,0 +1,246 @@
+//! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{
+    Amount, ExportMode, Fence, Files, Finding, Imported, Loss, LossCause, LostData, MemoryState,
+    SETTINGS, Trial, Unknown,
+};
+
+use super::comparison::Check;
+use super::host::{DataHost, Process};
+use super::step::Step;
+use crate::data::decision::Verdict;
+use crate::data::evidence::{Facts, Live, Situation};
+use crate::data::records::Records;
+
+impl<H: DataHost> Step<'_, H> {
+    /// Notices whether the process that held the memory has exited. Returns `None` for a database that
+    /// keeps nothing only in memory.
+    pub(super) async fn note_exit(&mut self) -> Result<Option<MemoryState>, Unknown> {
+        let in_memory = self.host.layout().in_memory;
+        if in_memory.is_empty() {
+            return Ok(None);
+        }
+        let memory = self.host.memory().await?;
+        let fence = self.host.fence();
+        let (is_planned, carry) = (self.records.restart().is_some(), self.records.carry_mut());
+        match is_planned {
+            true => carry.note_exit(memory, fence.as_ref()),
+            false => carry.note_unplanned_exit(memory, fence.as_ref(), &in_memory),
+        }
+        Ok(Some(memory))
+    }
+
+    /// Exports the running process's memory, and returns the facts with what that leaves behind. A rehearsal
+    /// only finds that out, and returns what will be carried. Otherwise returns a finding if the database
+    /// refuses the export of its settings.
+    pub(super) async fn export_memory(
+        &mut self,
+        mut facts: Facts,
+    ) -> Result<(Option<Finding>, Facts), Unknown> {
+        // Both are read before the export, so that neither vouches for a later write.
+        let fence = self.host.fence();
+        let Some(memory) = self.note_exit().await? else {
+            return Ok((None, facts));
+        };
+        let (is_planned, carry) = (self.records.restart().is_some(), self.records.carry_mut());
+        if carry.export().is_empty() && !is_planned {
+            carry.follow(memory, None);
+        }
+        let is_rehearsal = facts.is_rehearsal();
+        let is_hung = matches!(facts.live.failure(), Some(Unknown::NoResponse { .. }));
+        match &mut facts.live {
+            Live::Stopped => return Ok((None, facts)),
+            Live::Uncounted { why, .. } if why.is_login() => {
+                // The rehearsal has reported a missing login, but a password can change after it.
+                let is_refused = *why == Unknown::LoginRefused && !is_rehearsal;
+                let finding = is_refused.then(|| Finding::SettingsNotExported(why.clone()));
+                return Ok((finding, facts));
+            }
+            Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
+                in_use.clear();
+                return Ok((None, facts));
+            }
+            Live::Uncounted { .. } if is_hung => return Ok((None, facts)),
+            Live::Counted(_) | Live::Uncounted { .. } => {}
+        }
+        let mode = if is_rehearsal {
+            ExportMode::Probe
+        } else {
+            carry.export_mode()
+        };
+        let finding = match self.host.export(mode).await {
+            Ok(mut exported) => {
+                let is_exported = carry.is_import_due() && carry.export().secrets > 0;
+                if memory.written_unix_ms.is_some() && !is_exported {
+                    exported.left.extend(hidden_by_seal(&facts));
+                }
+                if mode != ExportMode::Probe {
+                    carry.record_export(&exported, memory, fence);
+                }
+                facts.left_by_export = Some(exported.left);
+                match mode {
+                    ExportMode::Probe if exported.export.is_empty() => None,
+                    ExportMode::Probe => Some(Finding::WillCarry(exported.export)),
+                    _ => exported.settings_refusal.map(Finding::SettingsNotExported),
+                }
+            }
+            Err(why) if why.is_interruption() && facts.counted().is_some() => return Err(why),
+            // The decision asks for consent to lose all secrets. The settings need none.
+            Err(why @ Unknown::BadResponse { .. }) if mode != ExportMode::Probe => {
+                Some(Finding::SettingsNotExported(why))
+            }
+            Err(_) => None,
+        };
+        Ok((finding, facts))
+    }
+
+    /// Gives the running process what its predecessor held, and records what is gone. The caller stores
+    /// the records.
+    pub(super) async fn import(&mut self, binary: Digest) -> Result<(), Unknown> {
+        let fence = self.host.fence();
+        let Some(memory) = self.note_exit().await? else {
+            return Ok(());
+        };
+        if self.records.carry().is_in_doubt() {
+            self.settle_loss(binary, memory).await?;
+        }
+        if self.records.carry().is_import_due() {
+            self.import_export(memory, fence).await
+        } else {
+            Ok(self.records.carry_mut().resume(memory, fence)?)
+        }
+    }
+
+    async fn import_export(
+        &mut self,
+        before: MemoryState,
+        fence: Option<Fence>,
+    ) -> Result<(), Unknown> {
+        // The import replaces the evidence of what the predecessor held.
+        self.store().await?;
+        let export = self.records.carry().export();
+        let written = self.host.import(export).await?;
+        self.records.record_import(written);
+        if export.has_settings && !written.has_settings {
+            self.records
+                .add_finding(Finding::Forgotten(vec![SETTINGS.to_owned()]));
+        }
+        let imported = Imported {
+            lost: match written.secrets < export.secrets {
+                true => self.host.layout().in_memory,
+                false => BTreeSet::new(),
+            },
+            follows_client_writes: before.is_in_use() && fence.is_none(),
+        };
+        let after = MemoryState {
+            run: before.run,
+            ..self.host.memory().await.unwrap_or(before)
+        };
+        Ok(self
+            .records
+            .carry_mut()
+            .complete_import(imported, after, fence)?)
+    }
+
+    /// Finds out whether the running process has read its predecessor's secrets from the files.
+    async fn settle_loss(&mut self, binary: Digest, memory: MemoryState) -> Result<(), Unknown> {
+        let has_secrets = match self.host.has_secrets().await {
+            Err(why) if why.is_interruption() || why == Unknown::sealed() => return Err(why),
+            answer => answer.ok(),
+        };
+        let survivors = self.records.survivors(binary);
+        let is_kept = match has_secrets {
+            // A client may have written them since `memory` was read.
+            Some(true) if !memory.is_in_use() && !self.host.memory().await?.is_in_use() => true,
+            Some(false) => false,
+            Some(true) | None => survivors.map_or(self.records.carry().keeps_secrets(), |models| {
+                !models.is_empty()
+            }),
+        };
+        match is_kept {
+            true => self.records.carry_mut().settle_as_kept()?,
+            false => self
+                .records
+                .record_memory_loss(self.host.layout().in_memory)?,
+        }
+        Ok(())
+    }
+}
+
+/// Returns the stored secrets that another binary puts at risk (R13). A vault that has
+/// started sealed counts as empty, and an older binary may replace it with an empty one.
+fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
+    let (task, live) = (&facts.task, facts.counted()?);
+    let model = live.sealed.iter().find(|model| !live.has_records(model))?;
+    let files = vec!["the sealed vault, unless it is unsealed first".to_owned()];
+    let has_served = facts.situation == Situation::Verified;
+    (task.target != facts.writer && (has_served || !task.policy.recovery))
+        .then(|| Loss::new(model, Amount::Files(files)))
+}
+
+impl<H: DataHost> Check<'_, H> {
+    /// Lets a node serve with a sealed vault, unless a rollback would unseal it (R12).
+    ///
+    /// An operator can unseal a vault only once clients are let in. The import stays due, so the export
+    /// is kept until the vault has been seen to hold every secret.
+    pub(super) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), Unknown> {
+        let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == Unknown::sealed());
+        let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
+            return Ok(());
+        };
+        if self.restart.can_roll_back(self.binary) {
+            let origin = self.restart.origin();
+            let Some((copy, _)) = origin.copy.clone() else {
+                return Ok(());
+            };
+            let trial = Trial::new(&Files::Copy(copy), &[origin.binary]);
+            let outcome = self.control_trial(&trial).await?;
+            if !outcome.reading().is_ok_and(|it| it.sealed.contains(&model)) {
+                return Ok(());
+            }
+        }
+        let Verdict { missing, findings } = verdict;
+        missing.retain(|loss| loss.model != model);
+        findings.retain(|it| !matches!(it, Finding::Lost(lost) if lost.model == model));
+        findings.push(Finding::NotImported(Unknown::sealed()));
+        Ok(())
+    }
+}
+
+/// Returns the losses that have not reached the ledger yet.
+pub fn lost_in_crash(records: &Records) -> Vec<LostData> {
+    let lost = |model: &String| LostData::new(model, None, LossCause::Restart);
+    records.carry().lost().iter().map(lost).collect()
+}
+
+/// Forgets those losses, once the ledger has them.
+pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
+    let mut records = host.load().await?;
+    records.carry_mut().clear_losses();
+    host.store(&records).await
+}
+
+/// Handles an unplanned restart, and deletes the export once the plan has ended.
+/// Does nothing during a planned restart.
+pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<(), Unknown> {
+    let mut step = Step::load(host).await?;
+    if step.records.restart().is_some() || step.records.is_uncountable() {
+        return Ok(());
+    }
+    let result = match step.host.process().await? {
+        Process::Running(binary) => step.import(binary).await,
+        Process::Stopped { .. } => step.note_exit().await.map(drop),
+    };
+    let is_spent = result.is_ok() && !is_plan_active && !step.records.carry().is_import_due();
+    if is_spent {
+        step.records.carry_mut().drop_export()?;
+    }
+    step.store().await?;
+    if is_spent {
+        step.host.delete_export().await?;
+    }
+    result
+}

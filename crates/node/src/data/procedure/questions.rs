@@ -1,0 +1,89 @@
+//! Gathers the facts that the decision asks for.
+
+use aegis_updates_model::data::{
+    Conversion, Converted, CopyId, DataTask, Objection, Start, Trial, TrialOutcome, Unknown,
+};
+
+use super::host::{DataHost, Sampling};
+use crate::data::evidence::{Answers, Facts, Question, Stop};
+
+/// How often a trial is run if its files were torn or it was interrupted.
+const TRIAL_ATTEMPTS: usize = 3;
+
+/// Answers the decision's questions until it allows or refuses the start. Also returns the facts
+/// with those answers.
+pub(super) async fn answer(
+    host: &mut impl DataHost,
+    mut facts: Facts,
+    decide: impl Fn(&Facts) -> Result<Start, Stop>,
+) -> Result<(Start, Facts), Objection> {
+    loop {
+        match decide(&facts) {
+            Ok(start) => return Ok((start, facts)),
+            Err(Stop::Objection(objection)) => return Err(objection),
+            Err(Stop::Ask(Question::Trial(trial))) => {
+                let outcome = run_trial(host, &facts.task, &trial).await;
+                facts.answers.trials.insert(trial, outcome);
+            }
+            Err(Stop::Ask(Question::Changes(copy))) => {
+                let models = host.changed_models(&copy).await?;
+                facts.answers.changes.insert(copy, models);
+            }
+            Err(Stop::Ask(Question::OtherFiles(files))) => {
+                let listing = host.other_files(&files).await?;
+                facts.answers.other_files.insert(files, listing);
+            }
+            Err(Stop::Ask(Question::Convert(model))) => {
+                let converted = convert(host, &facts, &model).await;
+                facts.answers.conversions.insert(model, converted);
+            }
+            Err(Stop::Ask(Question::AfterSave)) => {
+                let mut after_save = std::mem::take(&mut facts.answers.after_save);
+                after_save.push(host.count(Sampling::AfterSave).await);
+                facts.answers = Answers {
+                    after_save,
+                    ..Answers::default()
+                };
+            }
+            Err(Stop::Ask(Question::Recount)) => {
+                facts.answers.recount = Some(host.count(Sampling::Once).await);
+            }
+        }
+    }
+}
+
+/// Runs a trial, and repeats it if it was inconclusive.
+pub(super) async fn run_trial(
+    host: &mut impl DataHost,
+    task: &DataTask,
+    trial: &Trial,
+) -> Result<TrialOutcome, Unknown> {
+    for _ in 1..TRIAL_ATTEMPTS {
+        match host.trial(task, trial).await {
+            Ok(outcome) if !outcome.torn.is_empty() => {}
+            Err(Unknown::Failed { .. } | Unknown::NoResponse { .. }) => {}
+            outcome => return outcome,
+        }
+    }
+    host.trial(task, trial).await
+}
+
+/// Exports a model from the live database if that responds, and otherwise from a copy of its files.
+async fn convert(
+    host: &mut impl DataHost,
+    facts: &Facts,
+    model: &str,
+) -> Result<Converted, Unknown> {
+    let copies = host.copies().await?;
+    let mut number = 1;
+    while copies.iter().any(|it| it.id == CopyId::converted(number)) {
+        number += 1;
+    }
+    let (model, copy) = (model.to_owned(), CopyId::converted(number));
+    let conversion = Conversion { model, copy };
+    let trial = Trial::new(&facts.files(), &[facts.writer]);
+    let source = facts.counted().is_none().then_some(&trial);
+    let reading = host.convert(&facts.task, &conversion, source).await?;
+    let copy = conversion.copy;
+    Ok(Converted { copy, reading })
+}

@@ -1,0 +1,187 @@
+//! Carries out a decision. It chooses nothing, and its order makes a crash harmless:
+//!
+//! 1. Check that every source exists. Nothing has changed yet.
+//! 2. Copy the live files. A repeat uses the same copy.
+//! 3. Record the start. No binary runs until its restores have completed.
+//! 4. Replace the files. After a crash, `finish_restores` repeats this.
+//! 5. Delete a restored `--back-up-data` copy. It repeats this too.
+
+use aegis_updates_model::data::{
+    CopyId, CopyInfo, DataTask, Finding, Objection, Restore, Start, Unknown,
+};
+
+use super::copies::whole_copy_of;
+use super::host::{DataHost, Process};
+use super::save::Purpose;
+use super::step::Step;
+use crate::data::decision::{RestoreChoice, choose_restore};
+use crate::data::records::{Pending, Restart, RestoresEnd};
+
+impl<H: DataHost> Step<'_, H> {
+    /// Runs all five steps. The database must be stopped.
+    pub(super) async fn save_and_restore(
+        &mut self,
+        task: &DataTask,
+        pending: Pending,
+        purpose: Purpose<'_>,
+    ) -> Result<(), Objection> {
+        // Once it is recorded, a restore without a source would block every start for good.
+        for Restore { copy, .. } in &pending.start.restores {
+            if self.host.copies().await?.iter().all(|it| it.id != *copy) {
+                return Err(Objection::NoSuchCopy(copy.clone()));
+            }
+        }
+        let start = pending.start.clone();
+        let saved = self.save(task, pending, purpose).await?;
+        let replaced = saved.as_ref().map(|(copy, _)| copy);
+        for restore in &start.restores {
+            if let Some(finding) = self.describe(restore, replaced.cloned()).await? {
+                self.records.add_finding(finding);
+            }
+        }
+        // Keep what the operator agreed to lose. After a return to the origin, the intact records are in
+        // the origin's copy, which the restart needs until `verify` runs `retain_lost_data`.
+        if let Some(copy) = replaced.filter(|_| self.may_discard_records(task, &start)) {
+            self.records.retain_replaced(copy, self.host.unix_ms());
+        }
+        self.records.record_start(saved, self.host.fence())?;
+        self.store().await?;
+        Ok(self.finish_restores().await?)
+    }
+
+    /// Whether the start may lose stored records with consent. No copy holds the models in memory.
+    fn may_discard_records(&self, task: &DataTask, start: &Start) -> bool {
+        let in_memory = self.host.layout().in_memory;
+        let accepts_stored_loss = !task.policy.accept_loss.is_subset(&in_memory);
+        let replaces_data = task.is_rollback || !start.restores.is_empty();
+        start.restores_backup || (replaces_data && accepts_stored_loss)
+    }
+
+    /// Returns the finding for a restore that changes a model's files.
+    async fn describe(
+        &mut self,
+        restore: &Restore,
+        replaced: Option<CopyId>,
+    ) -> Result<Option<Finding>, Unknown> {
+        let from = restore.copy.clone();
+        let models = match &restore.models {
+            Some(models) => models.clone(),
+            None => &self.host.changed_models(&from).await? & &self.host.layout().restorable,
+        };
+        if from.is_converted() {
+            return Ok(Some(Finding::Converted { models }));
+        }
+        Ok((!models.is_empty()).then_some(Finding::Restored {
+            models,
+            from,
+            replaced,
+        }))
+    }
+
+    /// Runs the restores that were recorded and have not completed (steps 4 and 5).
+    /// On success, none of them delays a start any more.
+    pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
+        let is_due = |it: &&Restart| !it.is_restored() || it.restores_backup();
+        let Some(restart) = self.records.restart().filter(is_due) else {
+            return Ok(());
+        };
+        let (restores, end) = match self.host.process().await? {
+            Process::Stopped { .. } => (restart.unfinished().to_vec(), RestoresEnd::Completed),
+            Process::Running(_) => (Vec::new(), RestoresEnd::Abandoned),
+        };
+        let mut cancelled = Vec::new();
+        for restore in &restores {
+            if self.host.allows_restore(&restore.copy) {
+                self.replace_files(restore).await?;
+                continue;
+            }
+            // The target now starts on files that its decision meant to replace. Only `verify`
+            // still guards the data, and it runs only with data checks.
+            cancelled.push(&restore.copy);
+            if let Some(undo) = undo_of(restore, &self.host.copies().await?) {
+                self.replace_files(&undo).await?;
+            }
+        }
+        for copy in cancelled {
+            self.records.cancel_restores_from(copy)?;
+        }
+        let restored_backup = self.records.end_restores(end)?;
+        self.store().await?;
+        match restored_backup {
+            // The next rollback would otherwise restore it again.
+            Some(copy) => self.host.delete(&copy).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Refuses a task that would not repair half-restored files. `verify` would
+    /// compare the mixed files with themselves, and then delete the copy that repairs them.
+    ///
+    /// Without that copy no repair is possible, so every task may proceed. The caller runs
+    /// `finish_restores` first, and stores the records after a refusal.
+    pub(super) async fn require_repair(&mut self, task: &DataTask) -> Result<(), Objection> {
+        let Some(restart) = self.records.restart().filter(|it| it.is_half_restored()) else {
+            return Ok(());
+        };
+        let Some(copy) = whole_copy_of(self.host, restart.last_binary()).await? else {
+            return Ok(());
+        };
+        if let RestoreChoice::WholeCopy(_) = choose_restore(task, &self.host.copies().await?) {
+            return Ok(());
+        }
+        self.records.release_copy(&copy)?;
+        Err(Objection::Failed(Unknown::unavailable(format!(
+            "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
+             To keep the mixed files instead, run `aegis-updates node delete-copy NODE {copy}` and try again"
+        ))))
+    }
+
+    /// On a full disk, deletes the spare copies and tries once more.
+    async fn replace_files(&mut self, restore: &Restore) -> Result<(), Unknown> {
+        let (copy, models) = (&restore.copy, restore.models.as_ref());
+        match self.host.restore(copy, models).await {
+            Err(why) if why.is_disk_full() && self.delete_spare(None).await? => {
+                self.host.restore(copy, models).await
+            }
+            result => result,
+        }
+    }
+}
+
+/// Returns what cancels a restore that the database does not allow. An earlier release of the daemon
+/// may have begun it, after saving the live files as `replaced-X`. Putting those back gives the
+/// database its whole log. Without that copy, no file was replaced.
+///
+/// `X` names one plan and is deleted once restored, so `replaced-X` is taken to precede this restore.
+/// It is older if that plan made `X` twice. Step 2 has then retained the live files under a number.
+fn undo_of(restore: &Restore, copies: &[CopyInfo]) -> Option<Restore> {
+    let saved = copies.iter().find(|it| it.id == restore.copy.replaced())?;
+    Some(Restore::everything(&saved.id))
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::data::copy::CopyKind;
+
+    use super::*;
+
+    #[test]
+    fn cancelled_restore_puts_back_only_the_files_that_it_replaced() {
+        let source = CopyId::numbered(1);
+        for (id, is_restored) in [
+            (source.clone(), false),
+            (CopyId::numbered(2).replaced(), false),
+            (source.replaced(), true),
+        ] {
+            let expected = is_restored.then(|| Restore::everything(&id));
+            let copy = CopyInfo {
+                id,
+                kind: CopyKind::Replaced,
+                binary: None,
+                created_unix_ms: 0,
+                bytes: 0,
+            };
+            assert_eq!(undo_of(&Restore::everything(&source), &[copy]), expected);
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! The states of a restart, and what each one implies.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{
+    Amount, CopyId, DataTask, Fence, Finding, Loss, Reading, Restore, Start,
+};
+use aegis_updates_model::plans::data_policy::DataPolicy;
+use serde::{Deserialize, Serialize};
+
+use self::LiveFiles::{BackupAbandoned, BackupRestored, RestoringBackup, Unverified};
+
+/// The time from the last count of verified data until the node is verified again. Retries,
+/// replacement plans and rollbacks in that time are attempts of the same restart.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "super::Stored", into = "super::Stored")]
+pub enum Restart {
+    /// The files are as the verified binary left them. Ends with a start, or when `verify` finds
+    /// that the restart was withdrawn.
+    Planned(Attempts),
+    /// A binary was allowed to start. Ends when `verify` passes, or when nothing can be verified.
+    Started(Attempts, Box<Started>),
+}
+
+/// The newest attempt, and what all attempts share.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempts {
+    pub(super) origin: Origin,
+    /// The newest attempt and its consent, even if it was withdrawn before the stop.
+    pub(super) task: DataTask,
+    /// What that attempt still has to do while the database is down.
+    pub(super) pending: Option<Pending>,
+    /// The models that an earlier attempt lacked. No client explains a lower count in them.
+    pub(super) suspect: BTreeSet<String>,
+    /// The models whose loss any attempt accepted. This never permits a new loss. It excuses one
+    /// that no copy can undo, a failed import, and a `suspect` model.
+    pub(super) accepted: BTreeSet<String>,
+    /// The copies that this restart made and still needs. Not even an operator can delete them.
+    pub(super) saved: Vec<CopyId>,
+    /// Findings that have not been reported yet.
+    pub(super) findings: Vec<Finding>,
+    /// When the data first could not be checked since the last start.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unchecked_since_unix_ms: Option<u64>,
+}
+
+/// One start of a binary. The next start that follows a decision replaces it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Started {
+    pub(super) binary: Digest,
+    /// The consent of the attempt that started it.
+    pub(super) policy: DataPolicy,
+    pub(super) fence: Option<Fence>,
+    pub(super) files: LiveFiles,
+    /// It is the origin's binary, and the files hold nothing that another one has written.
+    pub(super) is_back_on_own_files: bool,
+    /// What `verify` found it to lack.
+    pub(super) missing: Vec<Loss>,
+}
+
+/// The state of the data directory. A backup is a `--back-up-data` copy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum LiveFiles {
+    /// The binary may have damaged the files, so `verify` compares them.
+    Unverified {
+        /// The restores so far. They override what the origin held.
+        restores: Vec<Restore>,
+        /// Those that have not completed. No binary may start until they have.
+        unfinished: Vec<Restore>,
+    },
+    /// No binary may start until the backup is in place.
+    RestoringBackup(Restore),
+    /// An operator started the database during that restore, so the files are mixed. `verify` fails
+    /// until a rollback has repeated the restore.
+    BackupAbandoned,
+    /// The backup has replaced the files, so `verify` compares nothing.
+    BackupRestored(Restore),
+}
+
+/// The last verified state of the data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    pub binary: Digest,
+    /// It served, and only the login kept it from being counted. It can therefore read its copy.
+    #[serde(default)]
+    pub refused_login: bool,
+    /// What it held before it stopped, and the fence at that time.
+    pub reading: Option<(Reading, Option<Fence>)>,
+    /// The copy of the files that it left, and the fence at that time.
+    pub copy: Option<(CopyId, Option<Fence>)>,
+}
+
+/// A decision that is carried out once the database has stopped.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pending {
+    pub start: Start,
+    /// The fence under which `start` was decided.
+    pub fence: Option<Fence>,
+    /// The ID of the copy to make. It is stored first, so that a repeat makes no second one.
+    pub save: Option<CopyId>,
+}
+
+impl Origin {
+    pub const fn uncounted(binary: Digest) -> Self {
+        Self {
+            binary,
+            refused_login: false,
+            reading: None,
+            copy: None,
+        }
+    }
+}
+
+impl Restart {
+    pub(super) const fn attempts(&self) -> &Attempts {
+        let (Self::Planned(attempts) | Self::Started(attempts, _)) = self;
+        attempts
+    }
+
+    pub(super) fn started(&self) -> Option<&Started> {
+        match self {
+            Self::Planned(_) => None,
+            Self::Started(_, started) => Some(started),
+        }
+    }
+
+    pub(super) fn files(&self) -> Option<&LiveFiles> {
+        Some(&self.started()?.files)
+    }
+
+    pub const fn origin(&self) -> &Origin {
+        &self.attempts().origin
+    }
+
+    pub const fn task(&self) -> &DataTask {
+        &self.attempts().task
+    }
+
+    pub const fn accepted(&self) -> &BTreeSet<String> {
+        &self.attempts().accepted
+    }
+
+    pub const fn suspect(&self) -> &BTreeSet<String> {
+        &self.attempts().suspect
+    }
+
+    pub const fn has_saved(&self) -> bool {
+        !self.attempts().saved.is_empty()
+    }
+
+    pub fn start_fence(&self) -> Option<&Fence> {
+        self.started()?.fence.as_ref()
+    }
+
+    pub fn missing(&self) -> &[Loss] {
+        self.started().map_or(&[], |it| &it.missing)
+    }
+
+    /// Whether all that is `missing` may still be there, behind a route that fails.
+    pub fn lacks_only_access(&self) -> bool {
+        let mut missing = self.missing().iter();
+        missing.all(|it| matches!(it.amount, Amount::NotServed { .. }))
+    }
+
+    pub fn restores(&self) -> &[Restore] {
+        match self.files() {
+            Some(Unverified { restores, .. }) => restores,
+            Some(RestoringBackup(it) | BackupRestored(it)) => std::slice::from_ref(it),
+            Some(BackupAbandoned) | None => &[],
+        }
+    }
+
+    pub fn unfinished(&self) -> &[Restore] {
+        match self.files() {
+            Some(Unverified { unfinished, .. }) => unfinished,
+            Some(RestoringBackup(it)) => std::slice::from_ref(it),
+            Some(BackupAbandoned | BackupRestored(_)) | None => &[],
+        }
+    }
+
+    /// Whether the newest start was to replace the files with a `--back-up-data` copy.
+    pub fn restores_backup(&self) -> bool {
+        !matches!(self.files(), Some(Unverified { .. }) | None)
+    }
+
+    /// Whether the files may be partly those of a `--back-up-data` copy.
+    pub fn is_half_restored(&self) -> bool {
+        matches!(self.files(), Some(RestoringBackup(_) | BackupAbandoned))
+    }
+
+    /// Whether every restore that has begun has also completed.
+    pub fn is_restored(&self) -> bool {
+        self.unfinished().is_empty() && !self.is_half_restored()
+    }
+
+    pub fn has_converted(&self) -> bool {
+        self.restores().iter().any(|it| it.copy.is_converted())
+    }
+
+    /// Returns the binary that last ran on the live files.
+    pub fn last_binary(&self) -> Digest {
+        self.started().map_or(self.origin().binary, |it| it.binary)
+    }
+
+    /// Whether `binary` is the last verified one, and the live files are as it has left them.
+    pub fn has_own_files(&self, binary: Digest) -> bool {
+        let is_back = |it: &Started| it.binary == binary && it.is_back_on_own_files;
+        binary == self.origin().binary && self.started().is_none_or(is_back) && self.is_restored()
+    }
+
+    /// Whether `has_own_files` will hold for the task's target once `start` is carried out.
+    pub(super) fn leads_to_own_files(&self, start: &Start) -> bool {
+        let target = self.task().target;
+        match &start.restores[..] {
+            [] => self.has_own_files(target),
+            [_] if start.returns_to_origin() => target == self.origin().binary,
+            _ => start.restores_backup,
+        }
+    }
+
+    /// Whether the task is a rollback that has taken effect. Otherwise `running` gets neither the
+    /// leniency of a rollback nor its `--accept-loss`.
+    ///
+    /// For example, an update from A to B starts B. `protect` records a rollback to A as the task, and
+    /// that plan is cancelled before the stop. B still runs, and is verified as an update.
+    pub fn is_rollback(&self, running: Digest) -> bool {
+        // A restore of everything shows no rollback, because the retry of an update also makes one.
+        let has_restored_models = self.restores().iter().any(|it| it.models.is_some());
+        let is_back = running == self.task().target || running == self.origin().binary;
+        self.task().is_rollback && (is_back || has_restored_models)
+    }
+
+    /// Whether `running` has replaced the origin's binary in an update.
+    pub fn is_update(&self, running: Digest) -> bool {
+        !self.is_rollback(running) && running != self.origin().binary
+    }
+
+    /// Whether `running` comes from an update that a rollback can still undo.
+    pub fn can_roll_back(&self, running: Digest) -> bool {
+        self.is_update(running) && !self.task().is_irreversible
+    }
+
+    /// Returns the consent under which `running` is verified.
+    pub fn policy_for(&self, running: Digest) -> DataPolicy {
+        let is_withdrawn = self.task().is_rollback && !self.is_rollback(running);
+        match self {
+            _ if !is_withdrawn => self.task().policy.clone(),
+            Self::Started(_, started) => started.policy.clone(),
+            Self::Planned(_) => DataPolicy::default(),
+        }
+    }
+
+    /// Returns the pending decision, if it was made for this binary.
+    pub fn pending_for(&self, binary: Digest) -> Option<&Pending> {
+        let Attempts { task, pending, .. } = self.attempts();
+        pending.as_ref().filter(|_| task.target == binary)
+    }
+
+    /// Whether the live files are the origin's and have no copy yet. Its binary may have started again.
+    pub fn needs_origin_copy(&self) -> bool {
+        self.origin().copy.is_none() && self.last_binary() == self.origin().binary
+    }
+}

@@ -1,0 +1,71 @@
+//! Converts a `Restart` to and from the JSON that released builds read and write.
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{Fence, Loss, Restore};
+use aegis_updates_model::plans::data_policy::DataPolicy;
+use serde::{Deserialize, Serialize};
+
+use super::restart::{Attempts, LiveFiles, Restart, Started};
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct Stored {
+    #[serde(flatten)]
+    attempts: Attempts,
+    started: Option<Digest>,
+    start_fence: Option<Fence>,
+    #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
+    start_policy: DataPolicy,
+    restores: Vec<Restore>,
+    unfinished: Vec<Restore>,
+    #[serde(rename = "is_unchecked")]
+    restores_backup: bool,
+    missing: Vec<Loss>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_back_on_own_files: bool,
+}
+
+impl From<Stored> for Restart {
+    fn from(stored: Stored) -> Self {
+        let Some(binary) = stored.started else {
+            return Self::Planned(stored.attempts);
+        };
+        // The restore of a backup resets the origin. If that still has a copy, an earlier release wrote the
+        // record, and its `restores` are those of previous attempts. They do not show that the backup is in place.
+        let has_reset_origin = stored.attempts.origin.copy.is_none();
+        let files = match (stored.unfinished.last(), stored.restores.last()) {
+            _ if !stored.restores_backup => LiveFiles::Unverified {
+                restores: stored.restores,
+                unfinished: stored.unfinished,
+            },
+            (Some(backup), _) => LiveFiles::RestoringBackup(backup.clone()),
+            (None, Some(backup)) if has_reset_origin => LiveFiles::BackupRestored(backup.clone()),
+            (None, _) => LiveFiles::BackupAbandoned,
+        };
+        let started = Started {
+            binary,
+            policy: stored.start_policy,
+            fence: stored.start_fence,
+            files,
+            is_back_on_own_files: stored.is_back_on_own_files,
+            missing: stored.missing,
+        };
+        Self::Started(stored.attempts, Box::new(started))
+    }
+}
+
+impl From<Restart> for Stored {
+    fn from(restart: Restart) -> Self {
+        let started = restart.started();
+        Self {
+            attempts: restart.attempts().clone(),
+            started: started.map(|it| it.binary),
+            start_fence: restart.start_fence().cloned(),
+            start_policy: started.map(|it| it.policy.clone()).unwrap_or_default(),
+            restores: restart.restores().to_vec(),
+            unfinished: restart.unfinished().to_vec(),
+            restores_backup: restart.restores_backup(),
+            missing: restart.missing().to_vec(),
+            is_back_on_own_files: started.is_some_and(|it| it.is_back_on_own_files),
+        }
+    }
+}

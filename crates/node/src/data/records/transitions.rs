@@ -1,0 +1,348 @@
+//! Every change to a `Restart`, in the order in which they happen. A transition that returns
+//! `WrongState` has changed nothing.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{
+    CopyId, DataTask, Export, Fence, Finding, Loss, Reading, Start, Unknown, WrongState, models_of,
+};
+use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
+
+use super::Records;
+use super::restart::{Attempts, LiveFiles, Origin, Pending, Restart, Started};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum RestoresEnd {
+    Completed,
+    /// An operator has lifted the start lock, and files must not change under a running database.
+    Abandoned,
+}
+
+impl LiveFiles {
+    const UNTOUCHED: Self = Self::Unverified {
+        restores: Vec::new(),
+        unfinished: Vec::new(),
+    };
+}
+
+impl Restart {
+    fn planned(origin: Origin, task: &DataTask) -> Self {
+        Self::Planned(Attempts {
+            origin,
+            task: task.clone(),
+            pending: None,
+            suspect: BTreeSet::new(),
+            accepted: BTreeSet::new(),
+            saved: Vec::new(),
+            findings: Vec::new(),
+            unchecked_since_unix_ms: None,
+        })
+    }
+
+    const fn attempts_mut(&mut self) -> &mut Attempts {
+        let (Self::Planned(attempts) | Self::Started(attempts, _)) = self;
+        attempts
+    }
+
+    /// Leaves `Planned` for a binary that no decision has started, and that therefore has no consent.
+    fn start_undecided(&mut self, binary: Digest, is_back_on_own_files: bool) {
+        if let Self::Planned(attempts) = self {
+            let started = Started {
+                binary,
+                policy: DataPolicy::default(),
+                fence: None,
+                files: LiveFiles::UNTOUCHED,
+                is_back_on_own_files,
+                missing: Vec::new(),
+            };
+            *self = Self::Started(attempts.clone(), Box::new(started));
+        }
+    }
+}
+
+impl Records {
+    fn attempts_mut(&mut self) -> Result<&mut Attempts, WrongState> {
+        Ok(self.restart_mut()?.attempts_mut())
+    }
+
+    fn restart_mut(&mut self) -> Result<&mut Restart, WrongState> {
+        self.restart.as_mut().ok_or(WrongState::NoRestart)
+    }
+
+    fn started_mut(&mut self) -> Result<(&mut Attempts, &mut Started), WrongState> {
+        match self.restart_mut()? {
+            Restart::Started(attempts, started) => Ok((attempts, started)),
+            Restart::Planned(_) => Err(WrongState::NotStarted),
+        }
+    }
+
+    /// Begins a restart from `origin`, or continues the one in progress. `accepted` are the models that
+    /// the task's consent covers.
+    pub fn begin_attempt(
+        &mut self,
+        task: &DataTask,
+        mut origin: Origin,
+        is_running: bool,
+        mut accepted: BTreeSet<String>,
+    ) {
+        let mut restart = match self.restart.take() {
+            // Unverified data must never become the origin, or its losses would go unnoticed.
+            Some(started @ Restart::Started(..)) => started,
+            // The earlier attempt stopped the database after counting it.
+            Some(Restart::Planned(earlier)) if !is_running => {
+                origin.reading = earlier.origin.reading;
+                accepted.extend(earlier.accepted);
+                Restart::planned(origin, task)
+            }
+            // The verified binary may have served since an earlier attempt, so the new count applies.
+            Some(Restart::Planned(_)) | None => Restart::planned(origin, task),
+        };
+        let attempts = restart.attempts_mut();
+        (attempts.task, attempts.pending) = (task.clone(), None);
+        attempts.accepted.extend(accepted);
+        // An automatic rollback has no consent of its own, and inherits this from the plan.
+        if !task.policy.recovery {
+            self.may_miss_writes = task.policy.accepts(REPLICATED_WRITES);
+        }
+        self.clear_refusal(task, restart.last_binary());
+        self.restart = Some(restart);
+    }
+
+    /// Records what happens once the database has stopped. A recovery without a plan has made no
+    /// attempt before this, so its restart begins here.
+    pub(crate) fn record_decision(&mut self, task: &DataTask, mut pending: Pending) -> &Restart {
+        let origin = Origin::uncounted(self.writer.unwrap_or(task.target));
+        let restart = self.restart.get_or_insert(Restart::planned(origin, task));
+        let attempts = restart.attempts_mut();
+        // A repeat after a crash has the same findings.
+        let findings = &mut pending.start.findings;
+        findings.retain(|it| !attempts.findings.contains(it));
+        attempts.findings.append(findings);
+        (attempts.task, attempts.pending) = (task.clone(), Some(pending));
+        restart
+    }
+
+    /// Records that a `--back-up-data` copy is restored without data checks. The copy of the replaced
+    /// files is labeled with `running`, if the database runs.
+    pub fn plan_whole_restore(&mut self, task: &DataTask, copy: &CopyId, running: Option<Digest>) {
+        let (start, fence, save) = (Start::on_whole_copy(copy), None, None);
+        self.record_decision(task, Pending { start, fence, save });
+        if let Some((attempts, binary)) = self.attempts_mut().ok().zip(running) {
+            attempts.origin.binary = binary;
+        }
+    }
+
+    /// Names the copy that the pending decision makes.
+    pub(crate) fn reserve_copy(&mut self, id: &CopyId) -> Result<(), WrongState> {
+        let pending = self.attempts_mut()?.pending.as_mut();
+        pending.ok_or(WrongState::NoDecision)?.save = Some(id.clone());
+        Ok(())
+    }
+
+    /// Lets the target of the pending decision start once its restores have completed. `saved` is the
+    /// copy of the live files, and the fence at that time.
+    pub fn record_start(
+        &mut self,
+        saved: Option<(CopyId, Option<Fence>)>,
+        fence: Option<Fence>,
+    ) -> Result<(), WrongState> {
+        let restart = self.restart.as_mut().ok_or(WrongState::NoRestart)?;
+        let pending = restart.attempts_mut().pending.take();
+        let Pending { start, .. } = pending.ok_or(WrongState::NoDecision)?;
+        let mut attempts = restart.attempts().clone();
+        if restart.needs_origin_copy() {
+            attempts.origin.copy.clone_from(&saved);
+        }
+        // After a return to the origin, the copy adds only what an unverified binary did without clients.
+        let needed = saved.filter(|_| !start.returns_to_origin());
+        attempts.saved.extend(needed.map(|(copy, _)| copy));
+        // The next process is counted afresh, but strictly in the models that this one lacked.
+        attempts.suspect.extend(models_of(restart.missing()));
+        attempts.unchecked_since_unix_ms = None;
+        if start.restores_backup {
+            // Neither a retry nor a comparison may return to the data that is discarded on purpose.
+            attempts.origin = Origin::uncounted(attempts.task.target);
+            self.last_reading = None;
+        }
+        let files = match &start.restores[..] {
+            [backup] if start.restores_backup => LiveFiles::RestoringBackup(backup.clone()),
+            // An earlier release stored this decision without its source, so the rollback must be repeated.
+            _ if start.restores_backup => LiveFiles::BackupAbandoned,
+            new => LiveFiles::Unverified {
+                // A return to the origin undoes the earlier restores.
+                restores: match start.returns_to_origin() {
+                    true => new.to_vec(),
+                    false => [restart.restores(), new].concat(),
+                },
+                unfinished: new.to_vec(),
+            },
+        };
+        let started = Started {
+            binary: attempts.task.target,
+            policy: attempts.task.policy.clone(),
+            fence,
+            files,
+            is_back_on_own_files: restart.leads_to_own_files(&start),
+            missing: Vec::new(),
+        };
+        *restart = Restart::Started(attempts, Box::new(started));
+        Ok(())
+    }
+
+    /// Lets the binary that ran last start again on its own files. The stop may have lost records, so it
+    /// must be verified. A pending decision was for another binary, and this start outdates it.
+    ///
+    /// An earlier start keeps its fence and its consent: a newer fence cannot vouch for its restores, and
+    /// the task may hold the consent for another binary.
+    pub(crate) fn record_same_binary_start(&mut self) -> Result<(), WrongState> {
+        let restart = self.restart_mut()?;
+        restart.attempts_mut().pending = None;
+        restart.start_undecided(restart.last_binary(), true);
+        Ok(())
+    }
+
+    /// Forgets the restores from `copy`, which the database does not allow. `verify` then neither reports
+    /// them nor expects the copy's records.
+    pub(crate) fn cancel_restores_from(&mut self, copy: &CopyId) -> Result<(), WrongState> {
+        let (attempts, started) = self.started_mut()?;
+        match &mut started.files {
+            LiveFiles::Unverified { restores, .. } => restores.retain(|it| it.copy != *copy),
+            backup => *backup = LiveFiles::UNTOUCHED,
+        }
+        started.is_back_on_own_files = false;
+        attempts.findings.retain(|finding| match finding {
+            Finding::Restored { from, .. } => from != copy,
+            Finding::Converted { .. } => !copy.is_converted(),
+            _ => true,
+        });
+        Ok(())
+    }
+
+    /// Ends the unfinished restores. Returns the `--back-up-data` copy if that is in place.
+    pub(crate) fn end_restores(&mut self, end: RestoresEnd) -> Result<Option<CopyId>, WrongState> {
+        let (_, started) = self.started_mut()?;
+        match (&mut started.files, end) {
+            (LiveFiles::Unverified { unfinished, .. }, _) => {
+                started.is_back_on_own_files &=
+                    end == RestoresEnd::Completed || unfinished.is_empty();
+                unfinished.clear();
+            }
+            (LiveFiles::RestoringBackup(backup), RestoresEnd::Completed) => {
+                started.files = LiveFiles::BackupRestored(backup.clone());
+            }
+            (LiveFiles::RestoringBackup(_), RestoresEnd::Abandoned) => {
+                (started.files, started.is_back_on_own_files) = (LiveFiles::BackupAbandoned, false);
+            }
+            (LiveFiles::BackupAbandoned | LiveFiles::BackupRestored(_), _) => {}
+        }
+        match &started.files {
+            LiveFiles::BackupRestored(backup) => Ok(Some(backup.copy.clone())),
+            _ => Ok(None),
+        }
+    }
+
+    /// Lets an operator delete the copy that would repair half-restored files. It still does not expire.
+    pub(crate) fn release_copy(&mut self, copy: &CopyId) -> Result<(), WrongState> {
+        let attempts = self.attempts_mut()?;
+        attempts.pending = None;
+        attempts.saved.retain(|it| it != copy);
+        Ok(())
+    }
+
+    /// Adds a finding for `verify` to report. An import outside a restart has no such report.
+    pub(crate) fn add_finding(&mut self, finding: Finding) {
+        if let Ok(attempts) = self.attempts_mut() {
+            attempts.findings.push(finding);
+        }
+    }
+
+    /// Like `add_finding`, for an import. It replaces the finding of an earlier import.
+    pub(crate) fn record_import(&mut self, imported: Export) {
+        if let Ok(Attempts { findings, .. }) = self.attempts_mut() {
+            findings.retain(|it| !matches!(it, Finding::Carried(_)));
+            findings.extend((!imported.is_empty()).then_some(Finding::Carried(imported)));
+        }
+    }
+
+    /// Records what the origin held, if only a trial on its copy could count that.
+    pub(crate) fn record_origin_reading(
+        &mut self,
+        reading: Option<(Reading, Option<Fence>)>,
+    ) -> Result<(), WrongState> {
+        self.attempts_mut()?.origin.reading = reading;
+        Ok(())
+    }
+
+    /// Continues without the origin's copy, which is gone.
+    pub(crate) fn forget_origin_copy(&mut self) -> Result<(), WrongState> {
+        let attempts = self.attempts_mut()?;
+        let (copy, _) = attempts
+            .origin
+            .copy
+            .take()
+            .ok_or(WrongState::NoOriginCopy)?;
+        let why = Unknown::missing_copy(&copy);
+        attempts.findings.push(match attempts.origin.reading {
+            Some(_) => Finding::NotSurveyed(why),
+            None => Finding::NotCompared(why),
+        });
+        Ok(())
+    }
+
+    /// Records that `binary` has run, and what it is known to lack. It may have started without a
+    /// decision, and its files must not become an origin.
+    pub fn record_unverified(
+        &mut self,
+        binary: Digest,
+        missing: Vec<Loss>,
+    ) -> Result<(), WrongState> {
+        self.restart_mut()?.start_undecided(binary, false);
+        let (_, started) = self.started_mut()?;
+        started.binary = binary;
+        started.missing = missing;
+        Ok(())
+    }
+
+    /// Records that the data cannot be checked, and returns for how many milliseconds that has been so.
+    pub(crate) fn record_unchecked(&mut self, now_ms: u64) -> Result<u64, WrongState> {
+        let since = &mut self.attempts_mut()?.unchecked_since_unix_ms;
+        Ok(now_ms.abs_diff(*since.get_or_insert(now_ms)))
+    }
+
+    /// Ends the restart, with `binary` as the verified one. Returns the findings to report.
+    pub(crate) fn end_restart(&mut self, binary: Digest) -> Vec<Finding> {
+        let mut findings = self.unreported.clone();
+        if let Some(ended) = self.restart.take() {
+            self.clear_refusal(ended.task(), binary);
+            findings.extend_from_slice(&ended.attempts().findings);
+        }
+        (self.writer, self.readable, self.file_history.cleared) = (Some(binary), None, None);
+        findings
+    }
+
+    /// Like `end_restart`, after a comparison in which `binary` held `reading`. The findings include the
+    /// losses of the carry.
+    pub(crate) fn end_compared(
+        &mut self,
+        binary: Digest,
+        reading: Option<Reading>,
+        findings: Vec<Finding>,
+    ) -> Vec<Finding> {
+        let findings = [self.end_restart(binary), findings].concat();
+        self.unreported = findings.iter().filter(|it| it.is_lost()).cloned().collect();
+        self.carry.clear_losses();
+        self.last_reading = reading;
+        findings
+    }
+
+    /// Ends a restart that leaves nothing to verify: it was withdrawn, or has no data checks.
+    pub(crate) fn drop_restart(&mut self) {
+        self.restart = None;
+    }
+
+    /// Forgets the restart and the verified data, which a database backup must not be compared with.
+    pub(crate) fn forget_data(&mut self) {
+        (self.restart, self.writer, self.last_reading) = (None, None, None);
+    }
+}

@@ -1,0 +1,305 @@
+//! The main loop of the host state machine, which decides each step of a node's update. One call of
+//! `advance` handles an input, drives the work as far as possible, and sends reports.
+//!
+//! The steps are functions in the sibling modules. `StepContext` gives them the state and the few
+//! operations that they share.
+
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::base::now::Now;
+use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::progress::Step;
+
+use super::action::{Action, Effect};
+use super::input::{EffectDone, HealthProbe, Input};
+use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
+use super::memory::{Host, Memory};
+use super::part::SwapPart;
+use super::{
+    data_checks, data_loss, isolation, permits, probes, reports, restore, revert, statements, work,
+};
+
+/// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
+/// accidental cycle from hanging the daemon.
+const TRANSITIONS_MAX: u32 = 64;
+
+/// The state, the current time and the collected actions for one call of `advance`.
+pub(super) struct StepContext<'a> {
+    pub ledger: &'a mut Ledger,
+    pub memory: &'a mut Memory,
+    pub now: Now,
+    pub actions: Vec<Action>,
+}
+
+/// Whether the work can make another transition in this call, or must wait for an input.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Flow {
+    Continue,
+    Wait,
+}
+
+/// Implements `advance`. Puts `Action::Persist` first if the ledger changed.
+pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
+    let mut before = host.ledger.clone();
+    let mut context = StepContext {
+        ledger: &mut host.ledger,
+        memory: &mut host.memory,
+        now,
+        actions: Vec::new(),
+    };
+    context.handle_reboot();
+    context.handle_input(input);
+    if context.memory.started {
+        // Earlier inputs are only recorded: nothing runs until `Input::Restarted` has arrived.
+        permits::accept_new_generation(&mut context);
+        for _ in 0..TRANSITIONS_MAX {
+            if context.drive() == Flow::Wait {
+                break;
+            }
+        }
+        data_loss::track_client_writes(&mut context);
+        statements::track(&mut context);
+        reports::report_changes(&mut context);
+        reports::send_reports(&mut context);
+    }
+    let mut actions = context.actions;
+    // Removing acknowledged reports needs no fsync. After a crash, the log acknowledges them again.
+    if before.outbox.ends_with(&host.ledger.outbox) {
+        before.outbox.clone_from(&host.ledger.outbox);
+    }
+    if host.ledger != before {
+        actions.insert(0, Action::Persist);
+    }
+    actions
+}
+
+impl StepContext<'_> {
+    /// Resets the stored times after a reboot, which restarts the boot-time clock.
+    ///
+    /// Timeouts start over and any permit is requested again. Otherwise a lease from the previous
+    /// boot could appear to be valid.
+    fn handle_reboot(&mut self) {
+        if self.ledger.boot == Some(self.now.boot) {
+            return;
+        }
+        self.ledger.boot = Some(self.now.boot);
+        self.ledger.unready_since_ms = self.now.ms;
+        self.ledger.expected.process = None;
+        if let Some(work) = &mut self.ledger.work {
+            work.since_ms = self.now.ms;
+            if let Some(attempt) = &mut work.permit_attempt {
+                attempt.sent_ms = None;
+                attempt.first_sent_ms = self.now.ms;
+            }
+        }
+    }
+
+    fn handle_input(&mut self, input: Input) {
+        match input {
+            Input::Restarted => self.handle_daemon_start(),
+            Input::Tick => {}
+            Input::AppliedState(applied) => permits::handle_applied_state(self, applied),
+            Input::HealthProbe(probe) => probes::handle_probe(self, probe),
+            Input::EffectDone(done) => self.handle_effect_done(done),
+            Input::PermitRefused { permit, reason } => {
+                permits::handle_permit_rejection(self, &permit, reason)
+            }
+            Input::ReportRefused { sequence } => reports::handle_report_rejection(self, sequence),
+            Input::Repaired { detail } => {
+                reports::report(self, Report::Noticed(Notice::ActedIsolated { detail }));
+            }
+            Input::DataLost(lost) => reports::report(self, Report::Noticed(Notice::DataLost(lost))),
+            Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
+            Input::SkippedWaits(waits) => self.memory.skipped_waits = waits,
+            Input::Statements { at_ms, reading } => {
+                statements::handle_reading(self, at_ms, reading)
+            }
+            Input::Contact { at_ms } => {
+                let last_ms = self.memory.contact_ms.unwrap_or(at_ms);
+                if at_ms.saturating_sub(last_ms) > HEALTH_AGE_MAX.0 {
+                    self.memory.reconnected_ms = Some(at_ms);
+                }
+                self.memory.contact_ms = self.memory.contact_ms.max(Some(at_ms));
+            }
+        }
+    }
+
+    /// Handles a daemon start. An effect that was in flight may or may not have happened, so
+    /// whatever it could have changed is probed again and is not reported as an external change.
+    fn handle_daemon_start(&mut self) {
+        *self.memory = Memory {
+            started: true,
+            started_ms: self.now.ms,
+            changed_ms: self.now.ms,
+            ..Memory::default()
+        };
+        if let Some(InFlightEffect { effect, .. }) = self.ledger.in_flight.take() {
+            match effect {
+                Effect::Swap { .. } => self.ledger.expected.installed = None,
+                Effect::Stop { .. } | Effect::Start { .. } => {
+                    self.ledger.expected.process = None;
+                    self.ledger.expected.digest = None;
+                }
+                _ => {}
+            }
+        }
+        if let Some(work) = &mut self.ledger.work {
+            work.since_ms = self.now.ms;
+            if work.phase == Phase::At(Step::Swapping) {
+                // Repeat the step from its first part, which verifies the prepared binary again.
+                work.part = SwapPart::VerifyFile.into();
+            }
+        }
+        // Restart the drain grace period. The previous daemon may have persisted `ready = false`
+        // and crashed before any load balancer noticed.
+        if !self.ledger.ready {
+            self.ledger.unready_since_ms = self.now.ms;
+        }
+        self.actions.push(Action::SetReady(self.ledger.ready));
+        self.request_probe();
+    }
+
+    fn handle_effect_done(&mut self, done: EffectDone) {
+        let Some(in_flight) = self
+            .ledger
+            .in_flight
+            .take_if(|in_flight| in_flight.id == done.id)
+        else {
+            return;
+        };
+        self.memory.changed_ms = self.now.ms;
+        probes::record_effect_result(self, &in_flight.effect, &done.result);
+        match in_flight.owner {
+            EffectOwner::Work => work::handle_work_result(self, &in_flight.effect, done.result),
+            EffectOwner::Cleanup => {
+                revert::handle_cleanup_result(self, &in_flight.effect, &done.result)
+            }
+            EffectOwner::IsolatedRecovery => {
+                restore::handle_recovery_result(self, &in_flight.effect, &done.result)
+            }
+        }
+    }
+
+    /// Makes one transition. Nothing starts while an effect is in flight, so that two effects or
+    /// generations never act on the host at once.
+    fn drive(&mut self) -> Flow {
+        if self.ledger.in_flight.is_some() {
+            permits::cancel_if_superseded(self);
+            return Flow::Wait;
+        }
+        if self.memory.probe.is_none() {
+            self.request_probe();
+            return Flow::Wait;
+        }
+        // Recovery while the host has no contact with the cluster takes priority over assigned
+        // work.
+        match isolation::drive_recovery(self) {
+            Some(flow) => flow,
+            None if self.now.ms < self.memory.retry_at_ms => Flow::Wait,
+            None => work::drive_work(self),
+        }
+    }
+
+    /// Records an effect as in flight and emits the action that runs it.
+    pub fn run_effect(&mut self, owner: EffectOwner, effect: Effect) -> Flow {
+        self.ledger.last_effect_id = self.ledger.last_effect_id.saturating_add(1);
+        let id = self.ledger.last_effect_id;
+        self.ledger.in_flight = Some(InFlightEffect {
+            id,
+            effect: effect.clone(),
+            owner,
+        });
+        self.actions.push(Action::Run { id, effect });
+        Flow::Wait
+    }
+
+    /// Requests a probe unless one is already pending.
+    pub(crate) fn request_probe(&mut self) {
+        if !self.memory.probe_requested {
+            self.memory.probe_requested = true;
+            self.actions.push(Action::HealthProbe);
+        }
+    }
+
+    /// Returns the latest probe if it started after the last effect ended. Otherwise requests a new
+    /// one.
+    pub(crate) fn fresh_probe(&mut self) -> Option<HealthProbe> {
+        let fresh = self
+            .memory
+            .probe
+            .as_ref()
+            .filter(|probe| probe.at_ms >= self.memory.changed_ms)
+            .cloned();
+        if fresh.is_none() {
+            self.request_probe();
+        }
+        fresh
+    }
+
+    pub fn work(&self) -> Option<&Work> {
+        self.ledger.work.as_ref()
+    }
+
+    pub const fn elapsed(&self, since_ms: u64) -> u64 {
+        self.now.ms.saturating_sub(since_ms)
+    }
+
+    /// Whether the load balancers can be assumed to follow the node's readiness, which has not
+    /// changed since `since_ms`. That is so once all have acknowledged it, or after `wait`.
+    pub(crate) fn balancers_follow(&self, work: &Work, since_ms: u64, wait: BalancerWait) -> bool {
+        let is_acknowledged = self.memory.balancers.is_some_and(|acknowledgement| {
+            acknowledgement.ready == self.ledger.ready && acknowledgement.since_ms >= since_ms
+        });
+        is_acknowledged
+            || self.skips(work, wait)
+            || self.elapsed(since_ms) >= wait.duration(&work.intent.deadlines).0
+    }
+
+    /// An operator's drain skips nothing, because it makes no client wait.
+    pub(crate) fn skips(&self, work: &Work, wait: BalancerWait) -> bool {
+        work.intent.goal.target_binary().is_some() && self.memory.skipped_waits.contains(&wait)
+    }
+
+    /// Puts the node in or out of rotation. A node whose data is not verified always stays out, so
+    /// that clients never read an incomplete database.
+    pub fn set_ready(&mut self, ready: bool) {
+        let ready = ready && !data_checks::is_comparison_due(self);
+        if self.ledger.ready != ready {
+            self.ledger.ready = ready;
+            if !ready {
+                self.ledger.unready_since_ms = self.now.ms;
+            }
+            self.actions.push(Action::SetReady(ready));
+        }
+    }
+
+    /// Modifies the current work, if there is any.
+    pub(crate) fn update_work(&mut self, change: impl FnOnce(&mut Work)) {
+        if let Some(work) = &mut self.ledger.work {
+            change(work);
+        }
+    }
+
+    /// Moves to the next part of the current step.
+    pub(crate) fn next_part(&mut self) -> Flow {
+        self.update_work(|work| {
+            work.part = work.part.following();
+            work.failed_attempts = 0;
+            work.failure = None;
+        });
+        Flow::Continue
+    }
+
+    /// Clears the work's failure, so that the current part runs again after `delay`.
+    pub(crate) fn retry_after(&mut self, delay: Millis) -> Flow {
+        self.memory.retry_at_ms = self.now.ms.saturating_add(delay.0);
+        self.update_work(|work| work.failure = None);
+        Flow::Continue
+    }
+
+    /// Starts an effect whose result goes to `handle_work_result`.
+    pub(crate) fn run_for_work(&mut self, effect: Effect) -> Flow {
+        self.run_effect(EffectOwner::Work, effect)
+    }
+}

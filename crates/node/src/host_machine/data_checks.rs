@@ -1,0 +1,434 @@
+//! Schedules the checks that detect data loss during a node's update. The top row shows the
+//! update's steps, and the row below it the `DataEffect` that runs in each.
+//!
+//! ```text
+//! Staging     BackingUp              Restarting                    Verifying
+//! Rehearse -> Protect             -> stop, copy, restore, start -> Compare -> Replay -> in rotation
+//!             (shut clients out,                                      |
+//!              count, decide)                                         +-> less data: stay drained
+//! ```
+//!
+//! Writes that peers replicate to the node during its restart are stored (held) and replayed
+//! afterwards. From `Protect` on, the node is unverified, and no path returns it to rotation before
+//! a `Compare` has passed.
+//!
+//! `data::procedure` implements the effects. If the node's assigned work (its intent) has no data
+//! policy, they are all skipped.
+
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::data::reasons::{Finding, Objection};
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
+use aegis_updates_model::plans::outlook::Outlook;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::version::is_below;
+use serde::{Deserialize, Serialize, Serializer};
+
+use super::action::Effect;
+use super::context::{Flow, StepContext};
+use super::input::{EffectOutput, Failure, FailureKind};
+use super::ledger::Work;
+use super::{fence, reports, work};
+
+const RETRY_PAUSE: Millis = Millis(500);
+/// How often a rehearsal or a `Protect` is tried if its failure may pass.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// An effect that belongs to the data checks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DataEffect {
+    /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
+    Rehearse(#[serde(serialize_with = "serialize_for_ledger")] DataTask),
+    /// Shuts clients out, counts the data and decides what to restore. Fails if data would be lost.
+    Protect(#[serde(serialize_with = "serialize_for_ledger")] DataTask),
+    /// Counts the data again. A `Permanent` failure means that data is missing.
+    Compare,
+    /// Delivers the stored writes, and lets clients and peers reach the database again. It also
+    /// confirms that the ledger has the losses that `Compare` reported, and collects the result of
+    /// the start's own commands. A `Permanent` failure means that one of them failed.
+    Replay,
+}
+
+/// Adds a field that daemons of cluster version 2 require. The ledger stores the running effect, so
+/// such a daemon could otherwise not start after a downgrade. `false` makes it assume that clients
+/// may have written.
+fn serialize_for_ledger<S: Serializer>(task: &DataTask, serializer: S) -> Result<S::Ok, S::Error> {
+    #[derive(Serialize)]
+    struct Stored<'a> {
+        #[serde(flatten)]
+        task: &'a DataTask,
+        is_quiesced: bool,
+    }
+    let stored = Stored {
+        task,
+        is_quiesced: false,
+    };
+    stored.serialize(serializer)
+}
+
+/// The output of a successful data effect.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DataOutcome {
+    /// Only `Protect` sets this.
+    pub protection: Protection,
+    /// Findings for the operator.
+    pub notes: Vec<String>,
+    /// Replicated writes were dropped or a rehearsal needs a review, so the plan must pause.
+    pub pause: bool,
+    pub lost: Vec<LostData>,
+    /// Only the export for a reboot sets this.
+    pub outlook: Option<Outlook>,
+    /// Only `Replay` sets this. The running process was started without the firewall rules.
+    pub has_stepped_aside: bool,
+}
+
+impl DataOutcome {
+    pub fn from_rehearsal(findings: &[Finding], policy: &DataPolicy) -> Self {
+        let can_pause = policy
+            .review
+            .is_some_and(|review| review != RehearsalReview::Settled);
+        let needs_review = |finding: &Finding| {
+            matches!(
+                finding,
+                Finding::RollbackWouldLose(_) | Finding::RequestsWillFail { .. }
+            )
+        };
+        Self {
+            pause: can_pause && findings.iter().any(needs_review),
+            ..Self::from_findings(findings)
+        }
+    }
+
+    pub fn from_findings(findings: &[Finding]) -> Self {
+        let lost = findings.iter().filter_map(|finding| match finding {
+            Finding::Lost(lost) => Some(lost.clone()),
+            _ => None,
+        });
+        Self {
+            notes: findings.iter().map(Finding::to_string).collect(),
+            lost: lost.collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl From<Objection> for Failure {
+    fn from(objection: Objection) -> Self {
+        let kind = match &objection {
+            Objection::NotRehearsed(why)
+            | Objection::Failed(why)
+            | Objection::ConversionNotRehearsed { why, .. }
+            | Objection::NotConverted { why, .. }
+                if why.is_disk_full() =>
+            {
+                FailureKind::DiskFull
+            }
+            Objection::NotRehearsed(why)
+            | Objection::Failed(why)
+            | Objection::ConversionNotRehearsed { why, .. }
+            | Objection::WouldMissWrites { why, .. }
+                if why.may_pass() =>
+            {
+                FailureKind::Transient
+            }
+            Objection::NotVerified(_) | Objection::NotConverted { .. } => FailureKind::Transient,
+            _ => FailureKind::Permanent,
+        };
+        Self {
+            is_own: !matches!(objection, Objection::Missing(_)),
+            is_refusal: matches!(objection, Objection::WouldLose { .. }),
+            ..Self::new(kind, objection.to_string())
+        }
+    }
+}
+
+/// Which protections are in effect for one restart.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Protection {
+    /// The comparison is still due.
+    #[serde(rename = "compares")]
+    pub comparison_due: bool,
+    /// The database must stay down while its data is copied or restored.
+    pub stays_down: bool,
+    /// Clients are shut out or replicated writes are stored, until a `Replay`.
+    pub holds_writes: bool,
+    /// See `Records::may_step_aside`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_step_aside: bool,
+}
+
+impl DataEffect {
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Rehearse(_) => "rehearse",
+            Self::Protect(_) => "protect_data",
+            Self::Compare => "compare_data",
+            Self::Replay => "replay_writes",
+        }
+    }
+}
+
+/// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
+pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let task = data_task(context, work)?;
+    Some(match &work.failure {
+        Some(failure)
+            if failure.kind == FailureKind::Transient && work.failed_attempts < ATTEMPTS_MAX =>
+        {
+            context.retry_after(RETRY_PAUSE)
+        }
+        Some(failure) => {
+            work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
+        }
+        None => context.run_for_work(Effect::Data(DataEffect::Rehearse(task))),
+    })
+}
+
+/// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
+pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let task = data_task(context, work).filter(|_| work.protection.is_none())?;
+    let effect = begin_protection(context, task);
+    Some(context.run_for_work(effect))
+}
+
+/// Returns the `Protect` effect. The ledger is marked first, so that clients are let in again even
+/// if the daemon crashes during the effect.
+pub(super) fn begin_protection(context: &mut StepContext, task: DataTask) -> Effect {
+    context.set_ready(false);
+    (context.ledger.holds_writes, context.ledger.is_unverified) = (true, true);
+    Effect::Data(DataEffect::Protect(task))
+}
+
+/// Retries a `Protect` whose failure may pass. A healthy database soon returns to rotation instead,
+/// but one that does not serve has nothing better to do until the deadline.
+pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let failure = work.failure.as_ref()?;
+    let probe = context.memory.probe.as_ref();
+    let could_serve =
+        probe.is_some_and(|probe| probe.database.healthy) && context.ledger.missing_data.is_none();
+    let has_time = work.failed_attempts < ATTEMPTS_MAX
+        || !could_serve && context.elapsed(work.since_ms) < work.intent.deadlines.verify.0;
+    let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
+    (context.ledger.is_unverified && may_pass && has_time).then(|| context.retry_after(RETRY_PAUSE))
+}
+
+/// Keeps the node out of rotation until it is verified, because the database is about to be started
+/// outside a plan.
+pub(super) fn expect_unplanned_start(context: &mut StepContext) {
+    if context
+        .work()
+        .and_then(|work| data_task(context, work))
+        .is_some()
+    {
+        context.set_ready(false);
+        context.ledger.is_unverified = true;
+    }
+}
+
+/// Whether a `Compare` must pass before the node may serve.
+pub(super) fn is_comparison_due(context: &StepContext) -> bool {
+    let protection = context.work().and_then(|work| work.protection);
+    context.ledger.is_unverified
+        || context.ledger.missing_data.is_some()
+        || protection.is_some_and(|protection| protection.comparison_due)
+}
+
+/// Compares the data and then replays the stored writes, once the restarted database is healthy.
+/// Returns `None` when clients may return.
+pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let effect = due_effect(context)?;
+    let Some(failure) = &work.failure else {
+        return Some(context.run_for_work(Effect::Data(effect)));
+    };
+    // Missing data fails the node at once. Any other failure is retried until the deadline, and at
+    // least once, because a single attempt can outlast that.
+    let deadlines = &work.intent.deadlines;
+    let is_late = |limit_ms| work.failed_attempts > 1 && context.elapsed(work.since_ms) >= limit_ms;
+    let (class, is_final) = match (effect, failure.kind) {
+        (DataEffect::Compare, FailureKind::Permanent) => (Class::HealthGateFailed, true),
+        (DataEffect::Compare, _) => (Class::RejoinFailed, is_late(deadlines.verify.0)),
+        (_, FailureKind::Permanent) => (Class::LauncherActivationFailed, true),
+        _ => (
+            Class::RejoinFailed,
+            is_late(deadlines.verify.0.saturating_add(deadlines.backup.0)),
+        ),
+    };
+    Some(if is_final {
+        work::fail_with_effect_error(context, Step::Verifying, class, failure)
+    } else {
+        context.retry_after(RETRY_PAUSE)
+    })
+}
+
+/// Returns what must still happen before the node returns to rotation. The stored writes wait for
+/// the comparison, because a database with missing data is about to be replaced.
+pub(super) fn due_effect(context: &StepContext) -> Option<DataEffect> {
+    if is_comparison_due(context) {
+        return Some(DataEffect::Compare);
+    }
+    context.ledger.holds_writes.then_some(DataEffect::Replay)
+}
+
+/// Records why a comparison failed, for `status`.
+pub(super) fn comparison_failed(context: &mut StepContext, failure: &Failure) {
+    let is_in_progress = context.work().is_some_and(|work| !work.is_answered());
+    if failure.kind == FailureKind::Permanent || !is_in_progress {
+        context.ledger.missing_data = Some(failure.detail.clone());
+    }
+}
+
+/// Records a data effect that succeeded.
+pub(super) fn data_effect_done(
+    context: &mut StepContext,
+    effect: &DataEffect,
+    output: &EffectOutput,
+) {
+    let DataOutcome {
+        protection,
+        notes,
+        pause,
+        lost,
+        has_stepped_aside,
+        ..
+    } = match output {
+        EffectOutput::Data(outcome) => outcome.clone(),
+        _ => DataOutcome::default(),
+    };
+    if pause || !notes.is_empty() {
+        reports::report(context, Report::Data { notes, pause });
+    }
+    if has_stepped_aside {
+        fence::report_own_fault(context);
+    }
+    let has_lost = !lost.is_empty();
+    for lost in lost {
+        reports::report(context, Report::Noticed(Notice::DataLost(lost)));
+    }
+    match effect {
+        DataEffect::Rehearse(_) => {}
+        DataEffect::Protect(_) => {
+            context.ledger.holds_writes = protection.holds_writes;
+            context.ledger.is_unverified = protection.comparison_due;
+            // An isolated host also protects the data, outside any work.
+            if context.ledger.recovery.is_none() || context.ledger.step() == Some(Step::BackingUp) {
+                context.update_work(|work| work.protection = Some(protection));
+            }
+        }
+        DataEffect::Compare => {
+            (context.ledger.missing_data, context.ledger.is_unverified) = (None, false);
+            // Only a `Replay` keeps the next comparison from reporting these losses again.
+            context.ledger.holds_writes |= has_lost;
+            context.update_work(|work| {
+                if let Some(protection) = &mut work.protection {
+                    protection.comparison_due = false;
+                }
+            });
+        }
+        DataEffect::Replay => context.ledger.holds_writes = false,
+    }
+}
+
+/// Builds the task for this work. Returns `None` if the intent has no data checks.
+fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
+    let (intent, applied) = (&work.intent, context.memory.applied.as_ref());
+    let (target, is_rollback, is_irreversible, rollback_target) = match &intent.goal {
+        // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
+        // restart.
+        Goal::Stage { target, url, .. } => {
+            let is_irreversible =
+                url.is_some() && applied.is_some_and(|it| it.is_plan_irreversible);
+            (
+                target,
+                url.is_none() && !intent.restart,
+                is_irreversible,
+                None,
+            )
+        }
+        Goal::Update {
+            target,
+            rollback_target,
+            is_rollback_plan,
+            irreversible,
+            ..
+        } => (
+            target,
+            *is_rollback_plan,
+            *irreversible,
+            Some(rollback_target.digest),
+        ),
+        Goal::Rollback { target, .. } => (target, true, false, None),
+        Goal::Drain | Goal::Revert => return None,
+    };
+    let running = context
+        .memory
+        .probe
+        .as_ref()
+        .and_then(|it| it.database.version.as_ref());
+    let current = running.or(context.ledger.last_good.as_ref().map(|it| &it.version));
+    Some(DataTask {
+        generation: intent.generation,
+        target: target.digest,
+        version: matches!(intent.goal, Goal::Stage { url: Some(_), .. })
+            .then(|| target.version.clone()),
+        is_rollback,
+        is_downgrade: !is_rollback && current.is_some_and(|it| is_below(&target.version, it)),
+        is_irreversible,
+        rollback_target,
+        policy: intent.data_policy.clone()?,
+        cannot_record_loss: applied.is_some_and(|applied| applied.cannot_record_loss),
+        start_timeout: intent.deadlines.verify,
+        stop_timeout: intent.deadlines.stop,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::base::digest::Digest;
+
+    use super::*;
+
+    #[test]
+    fn only_a_wait_that_fails_requests_pauses_a_reviewed_plan() {
+        let reviewed = DataPolicy {
+            review: Some(RehearsalReview::Requested),
+            ..DataPolicy::default()
+        };
+        for (took_ms, policy, notes, pause) in [
+            (7_000, &reviewed, 0, false),
+            (19_000, &reviewed, 1, false),
+            (19_001, &reviewed, 1, true),
+            (70_000, &DataPolicy::default(), 1, false),
+        ] {
+            let outcome = DataOutcome::from_rehearsal(Finding::of_wait(took_ms).as_slice(), policy);
+            assert_eq!((outcome.notes.len(), outcome.pause), (notes, pause));
+        }
+    }
+
+    #[test]
+    fn stored_effect_has_the_fields_that_older_daemons_require() {
+        let task = DataTask::recovery(Digest::of(b"old"));
+        for (name, effect) in [
+            ("Rehearse", DataEffect::Rehearse(task.clone())),
+            ("Protect", DataEffect::Protect(task)),
+        ] {
+            let stored = serde_json::to_value(&effect).unwrap();
+            for field in [
+                "generation",
+                "target",
+                "is_rollback",
+                "needs_no_copy",
+                "policy",
+                "start_timeout",
+                "stop_timeout",
+            ] {
+                assert!(stored[name].get(field).is_some(), "{name} lacks {field}");
+            }
+            assert_eq!(stored[name]["is_quiesced"], false);
+            assert_eq!(DataEffect::deserialize(stored).unwrap(), effect);
+        }
+    }
+}

@@ -1,0 +1,296 @@
+//! The steps that take a node out of rotation before its binary is swapped: `Draining`, `Flushing`
+//! and `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
+//!
+//! These steps precede the swap, so a failure returns the node to rotation unchanged (a revert). A
+//! database that is down is neither drained nor flushed.
+//!
+//! Each step consists of parts (`Work::part`).
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::{IntentResult, Report};
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::deadlines::InFlight;
+use aegis_updates_model::plans::outlook::Outlook;
+use aegis_updates_model::plans::progress::Step;
+
+use super::action::{BinarySource, Effect};
+use super::context::{Flow, StepContext};
+use super::data_checks::DataOutcome;
+use super::input::{Failure, FailureKind, HealthProbe};
+use super::ledger::Work;
+use super::part::{DrainPart, FilesPart, FlushPart};
+use super::work::answer_if_satisfied;
+use super::{data_checks, probes, reports, revert, work};
+use crate::data::procedure::RebootNote;
+
+/// Takes the node out of rotation: fails readiness, waits up to `drain_grace`
+/// for load balancers to notice, drains, and waits for client connections to close. An
+/// operator's drain then exports the secrets.
+pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    let next_step = match work.intent.goal {
+        Goal::Drain => Step::Drained,
+        _ => Step::Flushing,
+    };
+    if probe.is_down() {
+        // Keep clients away from the next process until it is verified.
+        context.set_ready(false);
+        return work::enter(context, next_step);
+    }
+    if let Some(failure) = &work.failure {
+        return handle_drain_failure(context, work, failure);
+    }
+    match DrainPart::from(work.part) {
+        DrainPart::Drain => {
+            if let Some(flow) = revert_if_recovered(context, work) {
+                return flow;
+            }
+            context.set_ready(false);
+            if !context.balancers_follow(
+                work,
+                context.ledger.unready_since_ms,
+                BalancerWait::DrainGrace,
+            ) {
+                return Flow::Wait;
+            }
+            context.ledger.drained = true;
+            context.run_for_work(Effect::Drain {
+                hooks: work.hooks(),
+                timeout: deadlines.drain,
+            })
+        }
+        // These modes do not wait for open connections.
+        DrainPart::AwaitClients
+            if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) =>
+        {
+            context.next_part()
+        }
+        DrainPart::AwaitClients => context.run_for_work(Effect::WaitDrained {
+            only_running: context.skips(work, BalancerWait::Drain),
+            timeout: deadlines.drain,
+        }),
+        DrainPart::Export if next_step == Step::Drained => context.run_for_work(Effect::Flush {
+            timeout: deadlines.flush,
+            hands_over_work: false,
+            for_reboot: true,
+        }),
+        DrainPart::Export | DrainPart::Done => work::enter(context, next_step),
+    }
+}
+
+/// Reports what a reboot keeps and loses. The node then needs a `Compare`, which imports the export
+/// before clients return.
+pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
+    context.ledger.is_unverified = true;
+    if !outcome.notes.is_empty() {
+        report_notes(context, outcome.notes.clone(), outcome.outlook);
+    }
+}
+
+/// Reports the failure, because the drain of an unhealthy database continues without its export.
+pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
+    let note = RebootNote::NotExported(Unknown::failed(&failure.detail));
+    report_notes(context, vec![note.to_string()], Some(note.outlook()));
+}
+
+fn report_notes(context: &mut StepContext, notes: Vec<String>, outlook: Option<Outlook>) {
+    reports::report(
+        context,
+        Report::Data {
+            notes,
+            pause: false,
+        },
+    );
+    reports::attach_outlook(context, outlook);
+}
+
+/// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
+/// maintenance can cause both and clients must not return in the middle of it.
+pub(super) fn drive_drained(context: &mut StepContext) -> Flow {
+    let applied = context.memory.applied.as_ref();
+    if applied.is_some_and(|applied| applied.drain_over) {
+        revert::revert_and_answer(context, IntentResult::Undrained)
+    } else {
+        Flow::Wait
+    }
+}
+
+/// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
+/// requires in-flight requests to finish.
+fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failure) -> Flow {
+    let tolerates_timeout = work.intent.deadlines.in_flight != InFlight::Finish;
+    if failure.kind == FailureKind::TimedOut
+        && DrainPart::from(work.part) == DrainPart::AwaitClients
+        && tolerates_timeout
+    {
+        return context.next_part();
+    }
+    handle_tolerable_failure(context, work, failure, Step::Draining, Class::DrainFailed)
+}
+
+/// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
+/// is a rollback. Otherwise a broken database could block its own replacement.
+///
+/// A refusal means that a required handover failed, and is never ignored while the database
+/// responds. A leader that restarts without its newest data would overwrite its replicas.
+fn handle_tolerable_failure(
+    context: &mut StepContext,
+    work: &Work,
+    failure: &Failure,
+    step: Step,
+    class: Class,
+) -> Flow {
+    let Some(probe) = context.fresh_probe() else {
+        return Flow::Wait;
+    };
+    let may_still_lead = failure.is_refusal && probe.responds();
+    if may_still_lead {
+        return work::fail_with_effect_error(context, step, class, failure);
+    }
+    let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+    if is_rollback || !probe.database.healthy {
+        return context.next_part();
+    }
+    work::fail_with_effect_error(context, step, class, failure)
+}
+
+/// Flushes the database, then moves on to `BackingUp`.
+pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    if probe.is_down() {
+        return work::enter(context, Step::BackingUp);
+    }
+    if let Some(failure) = &work.failure {
+        return handle_tolerable_failure(
+            context,
+            work,
+            failure,
+            Step::Flushing,
+            Class::FlushFailed,
+        );
+    }
+    match FlushPart::from(work.part) {
+        FlushPart::Flush => context.run_for_work(Effect::Flush {
+            timeout: work.intent.deadlines.flush,
+            hands_over_work: work.intent.deadlines.in_flight == InFlight::Delegate,
+            for_reboot: false,
+        }),
+        FlushPart::Done => work::enter(context, Step::BackingUp),
+    }
+}
+
+/// Prepares any files that are still missing (usually none) and starts the data protection.
+pub(super) fn drive_backing_up(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Flow {
+    let flow = data_checks::retry_protection(context, work)
+        .or_else(|| prepare_files(context, work, probe))
+        .or_else(|| data_checks::protect_data(context, work));
+    match flow {
+        Some(flow) => flow,
+        None => work::enter(context, Step::Swapping),
+    }
+}
+
+/// Saves the rollback target and writes the new binary beside the install path.
+/// Returns `None` when both are in place.
+///
+/// Copying large files is slow, so an update first does this while the node still serves. It is
+/// repeated in `BackingUp` if the daemon has restarted since.
+pub(super) fn prepare_files(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Option<Flow> {
+    let target_digest = work.intent.goal.target_binary()?.digest;
+    if let Some(failure) = &work.failure {
+        return Some(work::fail_with_effect_error(
+            context,
+            Step::BackingUp,
+            Class::ApplyFailed,
+            failure,
+        ));
+    }
+    let is_prepared = context.memory.verified_binary == Some(target_digest);
+    match (FilesPart::from(work.part), &work.intent.goal) {
+        // Save the rollback target, unless both files are already in place.
+        (
+            FilesPart::BackUp,
+            Goal::Update {
+                rollback_target, ..
+            },
+        ) if !(is_prepared && context.ledger.backed_up == Some(rollback_target.digest)) => {
+            Some(context.run_for_work(Effect::BackUp {
+                digest: rollback_target.digest,
+                timeout: work.intent.deadlines.backup,
+            }))
+        }
+        (FilesPart::Done, _) => None,
+        _ if is_prepared || probe.database.installed == Some(target_digest) => None,
+        _ => Some(prepare(context, work, target_digest)),
+    }
+}
+
+/// Writes the binary with `target_digest` beside the install path. The ledger records the file
+/// first, so that it is cleaned up even after a crash.
+pub(super) fn prepare(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
+    context.ledger.prepared = Some(target_digest);
+    context.run_for_work(Effect::Prepare {
+        digest: target_digest,
+        from: match work.intent.goal {
+            Goal::Rollback { .. } => BinarySource::Backup,
+            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain | Goal::Revert => {
+                BinarySource::Staged
+            }
+        },
+        timeout: work.intent.deadlines.backup,
+    })
+}
+
+/// Probes again before disrupting a node whose rollback was granted because it was unhealthy.
+/// Returns `Some` if the node has recovered or a newer probe is needed.
+///
+/// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node
+/// could take down too many.
+pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    if !matches!(
+        work.intent.goal,
+        Goal::Rollback {
+            is_unhealthy: true,
+            ..
+        }
+    ) {
+        return None;
+    }
+    let Some(probe) = probes::recent_probe(context) else {
+        return Some(Flow::Wait);
+    };
+    answer_if_satisfied(context, &work.intent, &probe)
+        .map(|answer| revert::revert_and_answer(context, answer))
+}
+
+/// Returns the grant if the database leads again and requires a handover. It may have been down
+/// during the drain, or have been promoted since. The next grant repeats the drain.
+pub(super) fn revert_if_leading(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let replication = context.memory.probe.as_ref()?.replication.as_ref()?;
+    if work.intent.hard_fork
+        || !replication.is_leader
+        || replication.group.handover.as_ref()?.is_alone
+    {
+        return None;
+    }
+    // An older probe may precede the handover.
+    if context.memory.probe.as_ref()?.at_ms < work.since_ms {
+        context.request_probe();
+        return Some(Flow::Wait);
+    }
+    let reason = "the database became the primary after its drain".to_owned();
+    Some(revert::revert_and_answer(
+        context,
+        IntentResult::GrantReturned { reason },
+    ))
+}

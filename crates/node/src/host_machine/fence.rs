@@ -1,0 +1,107 @@
+//! Keeps the host's own firewall rules from becoming the outage (R17 and R18 in
+//! `docs/internals/invariants.md`).
+
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::fleet::observation::Report;
+use aegis_updates_model::plans::progress::Step;
+use serde::{Deserialize, Serialize};
+
+use super::context::{Flow, StepContext};
+use super::ledger::{EffectOwner, Phase, Work};
+use super::memory::Host;
+use super::part::RestartPart;
+use super::{probes, reports, swap, work};
+
+/// How long clients wait for the leader to order the rollback of a failed update.
+const ROLLBACK_WAIT_MS: u64 = 5_000;
+const STEPPED_ASIDE: &str = "the previous binary started only without the firewall rules of \
+    aegis-updates, so they caused the failure, and not the release. See docs/reference/clients.md";
+
+/// A rollback's last attempt, which starts the database without the firewall rules.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LastAttempt {
+    Due,
+    Started,
+}
+
+impl Host {
+    /// Whether the host is working on a restart, or expects its rollback. If not, it has given up.
+    pub fn is_restart_progressing(&self, now_ms: u64) -> bool {
+        let (ledger, memory) = (&self.ledger, &self.memory);
+        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < ROLLBACK_WAIT_MS;
+        let is_plan_active = memory.applied.as_ref().is_none_or(|it| it.is_plan_active);
+        let owner = ledger.in_flight.as_ref().map(|it| it.owner);
+        owner == Some(EffectOwner::IsolatedRecovery)
+            || ledger.is_restoring()
+            || ledger.work.as_ref().is_some_and(|work| match work.phase {
+                Phase::At(step) => step != Step::Drained,
+                Phase::Reverting(_) => true,
+                Phase::Accepted => is_plan_active,
+                Phase::Answered { .. } => {
+                    is_plan_active && !work.is_rollback() && is_recent(work.since_ms)
+                }
+            })
+    }
+}
+
+/// Schedules the last attempt instead of this failure, if the rules may have caused it.
+pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) -> Option<Flow> {
+    let (ledger, work) = (&*context.ledger, context.work()?);
+    let has_not_started = match (step, class) {
+        (Step::Restarting, Class::LauncherActivationFailed) => {
+            RestartPart::from(work.part) == RestartPart::Start
+                && work.failure.as_ref().is_some_and(|it| !it.is_refusal)
+        }
+        // A process that is only slow would also recover with the rules.
+        (Step::Verifying, Class::HealthGateFailed) => {
+            let (memory, probe) = (&context.memory, context.memory.probe.as_ref()?);
+            let was_restarted = memory
+                .restart_count_baseline
+                .is_some_and(|it| probe.manager.restarts > it);
+            ledger.missing_data.is_none()
+                && (probe.is_down() || was_restarted || memory.has_crashed(probe))
+        }
+        _ => false,
+    };
+    let may_step_aside = work.protection.is_some_and(|it| it.may_step_aside)
+        && work.last_attempt.is_none()
+        && !work.intent.hard_fork
+        && work.intent.backup_to_restore.is_none();
+    (has_not_started && may_step_aside && ledger.holds_writes).then(|| {
+        context.update_work(|it| (it.last_attempt, it.failure) = (Some(LastAttempt::Due), None));
+        Flow::Continue
+    })
+}
+
+/// Makes the last attempt if it is due.
+pub(super) fn drive_last_attempt(
+    context: &mut StepContext,
+    work: &Work,
+    step: Step,
+) -> Option<Flow> {
+    let target = work.intent.goal.target_binary()?.digest;
+    (work.last_attempt == Some(LastAttempt::Due)).then(|| match &work.failure {
+        Some(failure) => {
+            work::fail_with_effect_error(context, step, Class::LauncherActivationFailed, failure)
+        }
+        None => context.run_for_work(swap::planned_start(work, target)),
+    })
+}
+
+/// Gives the process of the last attempt a verification of its own.
+pub(super) fn last_attempt_started(context: &mut StepContext) {
+    let now_ms = context.now.ms;
+    context.update_work(|it| (it.last_attempt, it.since_ms) = (Some(LastAttempt::Started), now_ms));
+    probes::reset_health_counters(context);
+    context.memory.first_exit_ms = None;
+}
+
+/// Reports that the database has recovered once the rules were gone.
+pub(super) fn report_own_fault(context: &mut StepContext) {
+    let (notes, pause) = (vec![STEPPED_ASIDE.to_owned()], false);
+    reports::report(context, Report::Data { notes, pause });
+    let applied = context.memory.applied.as_ref();
+    if applied.is_some_and(|it| it.can_report_own_fault) {
+        reports::report(context, Report::SteppedAside);
+    }
+}

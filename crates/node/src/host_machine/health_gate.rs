@@ -1,0 +1,136 @@
+//! Fails a restarted database that is not healthy, and decides whether the release is to blame.
+//! `HealthGateFailed` quarantines the release, and `RejoinFailed` does not.
+
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, RECONNECT_GRACE};
+use aegis_updates_model::fleet::spread::Spread;
+use aegis_updates_model::plans::progress::Step;
+
+use super::context::{Flow, StepContext};
+use super::input::HealthProbe;
+use super::ledger::{Phase, Work};
+use super::part::RejoinPart;
+use super::work;
+
+/// How long a step waits for a probe after its timeout. The host must report before the leader
+/// gives up on the step.
+const LATE_PROBE_WAIT: Millis = Millis(RECONNECT_GRACE.0 - 5_000);
+
+/// Handles a step that has exceeded `timeout` without a recent probe of the new process. The
+/// database's health is then unknown, so the step waits for one more probe, and otherwise fails
+/// without blaming the release. Returns `None` if `probe` is recent.
+pub(super) fn await_recent_probe(
+    context: &mut StepContext,
+    work: &Work,
+    step: Step,
+    probe: &HealthProbe,
+    timeout: Millis,
+) -> Option<Flow> {
+    // If the database hangs, the next probe waits for as long as this one did.
+    let age_max_ms = HEALTH_AGE_MAX.0.saturating_add(probe.waited_ms);
+    if probe.at_ms >= work.since_ms && probe.age_ms(context.now.ms) <= age_max_ms {
+        return None;
+    }
+    if context.elapsed(work.since_ms) < timeout.0.saturating_add(LATE_PROBE_WAIT.0) {
+        context.request_probe();
+        return Some(Flow::Wait);
+    }
+    let detail = format!(
+        "the database's health is unknown after {timeout}, because the health probes failed or \
+         were too slow; see the daemon's log on that host"
+    );
+    Some(work::fail(context, step, Class::RejoinFailed, detail))
+}
+
+/// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
+/// a recent probe, so that a suspended host does not fail a node on old data.
+pub(super) fn fail_if_unhealthy(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Option<Flow> {
+    let Phase::At(step) = work.phase else {
+        return None;
+    };
+    if is_catching_up(context, work, probe) {
+        context.memory.catching_up_ms = probe.at_ms;
+        return None;
+    }
+    let grace = work.intent.deadlines.health_grace;
+    let since = context.memory.unhealthy_since_ms?;
+    let since = since.max(context.memory.catching_up_ms);
+    if context.elapsed(since) <= grace.0 || probe.age_ms(context.now.ms) > HEALTH_AGE_MAX.0 {
+        return None;
+    }
+    let detail = format!(
+        "health checks failed for longer than {grace}: {}",
+        probe.describe()
+    );
+    let detail = work::add_timeout_flag_if_running(context, detail, "--health-grace");
+    Some(fail_health_check(context, step, probe, detail))
+}
+
+/// Whether a verified member responds and has yet to catch up with its group. A replica may report
+/// itself unhealthy while it loads its leader's data, so only the rejoin deadline limits that time.
+fn is_catching_up(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
+    let target = work.intent.goal.target_binary();
+    let replication = probe.replication.as_ref();
+    work.phase == Phase::At(Step::Rejoining)
+        && RejoinPart::from(work.part) == RejoinPart::AwaitPeers
+        && replication.is_some_and(|it| it.caught_up.is_err())
+        && probe.responds()
+        && probe.database.digest == target.map(|it| it.digest)
+        && !context.memory.has_crashed(probe)
+}
+
+/// Fails the work because the database is unhealthy. If the cause may lie outside the release, the
+/// class is `RejoinFailed`, which does not quarantine the release.
+pub(super) fn fail_health_check(
+    context: &mut StepContext,
+    step: Step,
+    probe: &HealthProbe,
+    detail: String,
+) -> Flow {
+    match outside_cause(context, probe) {
+        Some(cause) => work::fail(
+            context,
+            step,
+            Class::RejoinFailed,
+            format!("{detail}; {cause}"),
+        ),
+        None => work::fail(context, step, Class::HealthGateFailed, detail),
+    }
+}
+
+/// Returns what, other than the release, may keep a running database from being healthy.
+pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Option<&'static str> {
+    let replication = probe.replication.as_ref();
+    // A member that starts without a quorum may not respond at all.
+    let is_running = (probe.responds() || (replication.is_some() && !probe.is_down()))
+        && !context.memory.has_crashed(probe);
+    let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
+    let applied = context.memory.applied.as_ref();
+    let spread = applied.map_or(Spread::Local, |it| it.spread);
+    // The first member that is rolled back cannot restore a quorum alone.
+    let awaits_others = replication.is_some()
+        && spread != Spread::Local
+        && context.work().is_some_and(Work::is_rollback);
+    let cause = if probe.is_access_refused {
+        Some("the daemon's settings may be the cause")
+    } else if spread.is_cluster_wide(is_caught_up) || awaits_others {
+        Some("most other nodes are unhealthy too")
+    } else {
+        (replication.is_some() && was_cut_off(context))
+            .then_some("the host lost contact with the others")
+    };
+    cause.filter(|_| is_running)
+}
+
+/// Whether the host has no contact with the cluster, or has only just regained it. After a
+/// partition, a member can take longer than its daemon to reach its peers again.
+fn was_cut_off(context: &StepContext) -> bool {
+    let age = |at_ms: Option<u64>| at_ms.map(|at_ms| context.elapsed(at_ms));
+    age(context.memory.contact_ms).is_some_and(|age| age > HEALTH_AGE_MAX.0)
+        || age(context.memory.reconnected_ms).is_some_and(|age| age <= RECONNECT_GRACE.0)
+}

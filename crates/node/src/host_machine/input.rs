@@ -1,0 +1,333 @@
+//! Inputs to `advance`, the state machine that decides what a database host does next: replicated
+//! state, health probes, results of operations, and time.
+//!
+//! The driver, the daemon's loop around `advance`, may repeat an input that describes a state at
+//! any time. `EffectDone`, the rejections, `Repaired` and `DataLost` are one-time events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::Generation;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::fleet::intent::{Intent, Permit};
+use aegis_updates_model::fleet::node::{Node, ReportedResult};
+use aegis_updates_model::fleet::observation::Database;
+use aegis_updates_model::fleet::spread::Spread;
+use aegis_updates_model::fleet::view::Replication;
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::plan::Plan;
+use aegis_updates_model::plans::statement_watch::Watch;
+use aegis_updates_model::statements::{Counters, Unread};
+use serde::{Deserialize, Serialize};
+
+use super::data_checks::DataOutcome;
+
+/// An event or a state that the driver passes to `advance`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Input {
+    /// The daemon has started and holds the executor's lock, so no older effect is still running.
+    /// An effect that the ledger shows as in flight may be complete, partial or not started. This
+    /// is always the first input.
+    Restarted,
+    /// Time has passed. Sent several times a second.
+    Tick,
+    /// The node's replicated state. Sent on every change, and periodically.
+    AppliedState(AppliedState),
+    HealthProbe(HealthProbe),
+    /// The result of an `Action::Run`. Sent exactly once per effect, except for effects that a
+    /// previous daemon started.
+    EffectDone(EffectDone),
+    /// The permit was rejected, or the leader was unreachable. A granted permit appears in
+    /// `AppliedState` instead.
+    PermitRefused {
+        permit: Permit,
+        reason: String,
+    },
+    /// The cluster rejected this report. Accepted and undelivered reports produce no such input.
+    ReportRefused {
+        sequence: u64,
+    },
+    /// The host made a repair outside any plan, which should be recorded in the journal.
+    Repaired {
+        detail: String,
+    },
+    /// An unplanned restart lost data that the database held only in memory.
+    DataLost(LostData),
+    /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
+    /// a heartbeat from the current leader. Defaults to the daemon's start time. Sent about once
+    /// per tick.
+    Contact {
+        at_ms: u64,
+    },
+    /// What the load balancers have acknowledged, or `None` if that is not known of all of them.
+    /// Sent about once per tick during an update.
+    Balancers(Option<Acknowledgement>),
+    /// The waits that serve no purpose, because this host has no load balancer and makes its clients
+    /// wait. Sent with `Balancers`.
+    SkippedWaits(BTreeSet<BalancerWait>),
+    /// The database's statement counters, from a request that began at `at_ms`.
+    Statements {
+        at_ms: u64,
+        reading: Result<Counters, Unread>,
+    },
+}
+
+/// A readiness value that every load balancer has received.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Acknowledgement {
+    pub ready: bool,
+    /// Each balancer received the value at or after this time, on the boot-time clock.
+    pub since_ms: u64,
+}
+
+/// The part of the replicated state that concerns this node, as the local member has applied it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AppliedState {
+    /// The node's newest generation. It remains after its intent is removed.
+    pub generation: Generation,
+    pub intent: Option<Intent>,
+    /// Whether the intent's plan is active.
+    #[serde(rename = "live")]
+    pub is_plan_active: bool,
+    /// The intent's plan cannot be rolled back. A staging intent does not carry this.
+    #[serde(default)]
+    pub is_plan_irreversible: bool,
+    /// Accepted permits for work whose result has not been reported yet.
+    #[serde(rename = "open")]
+    pub open_permits: Vec<Permit>,
+    /// The result that the log has recorded for the newest generation.
+    #[serde(rename = "answered")]
+    pub result: Option<ReportedResult>,
+    /// The sequence number of the newest applied report.
+    pub sequence: u64,
+    /// An externally installed binary that an operator accepted.
+    #[serde(default)]
+    pub accepted: Option<Digest>,
+    /// The node is observe-only: the agent does nothing to its database except keep it running.
+    #[serde(rename = "watched")]
+    pub observe_only: bool,
+    /// In a hard fork, another node is not verified yet, so this one must stay out of rotation.
+    #[serde(rename = "others_behind")]
+    pub others_unverified: bool,
+    /// The duration of an operator's drain has elapsed.
+    pub drain_over: bool,
+    /// The cluster version is too old for `Notice::DataLost`.
+    #[serde(default)]
+    pub cannot_record_loss: bool,
+    /// The cluster version allows `Report::SteppedAside`.
+    #[serde(default)]
+    pub can_report_own_fault: bool,
+    /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
+    #[serde(default)]
+    pub spread: Spread,
+    #[serde(default)]
+    pub statements: Watch,
+}
+
+/// The result of one check of the database's process, installed binary and health.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HealthProbe {
+    /// When the probe started, on the boot-time clock.
+    pub at_ms: u64,
+    /// How long the probe queried the process manager before it asked the database. Zero unless the
+    /// process that it found, or its absence, still held after the response.
+    #[serde(default)]
+    pub inspected_ms: u64,
+    /// How long the probe waited for the database's response, up to its timeout.
+    #[serde(default)]
+    pub waited_ms: u64,
+    pub database: Database,
+    /// The database reports itself healthy, whether or not its process was found. Readiness follows
+    /// this field, so it is also set with `is_access_refused`.
+    #[serde(default)]
+    #[serde(rename = "answers")]
+    pub reports_healthy: bool,
+    /// The database responded, if only with an error.
+    #[serde(default)]
+    pub has_response: bool,
+    /// The database responded, but the daemon's login or trust settings kept the probe from reading
+    /// its health (R14). `detail` names the file.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_access_refused: bool,
+    /// Why the process could not be inspected or does not match the configuration. If set, only
+    /// `reports_healthy` is meaningful, and the agent does not act on the database.
+    #[serde(default)]
+    #[serde(rename = "unseen")]
+    pub process_error: Option<String>,
+    /// `None` when no process runs.
+    pub process: Option<Process>,
+    /// A human-readable reason why the database is unhealthy.
+    pub detail: Option<String>,
+    /// The database can serve clients before its peers have seen it rejoin.
+    #[serde(default)]
+    pub serves_alone: bool,
+    /// `None` if the database adapter has no replication probes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
+    #[serde(default)]
+    #[serde(rename = "managed")]
+    pub manager: ManagerStatus,
+}
+
+/// What the process manager reports about the database, apart from whether it is running.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ManagerStatus {
+    /// The manager's display name, such as `systemd (aegis.service)`.
+    pub name: String,
+    /// An operator stopped the database through the manager, so the agent must not start it.
+    #[serde(rename = "is_held")]
+    pub stopped_by_operator: bool,
+    /// The manager is known to have started the process on request or at boot, and not after a crash.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub started_on_request: bool,
+    /// No process runs, and the binary's execute permission was removed to delay its start. The
+    /// executor sets this for its own advice, so traces omit it.
+    #[serde(skip)]
+    pub is_start_locked: bool,
+    /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
+    /// the operator passes `--allow-drift`.
+    pub drift: Option<String>,
+    /// Explains that the manager would not start the managed file. No flag overrides this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_program: Option<String>,
+    /// Configuration changes that take effect at the next planned start.
+    #[serde(rename = "pending")]
+    pub pending_changes: Option<String>,
+    /// Describes the changed settings with which the current work starts the database. They may be
+    /// the cause of a failure, so the release is then not quarantined (R16).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub changed_settings: Option<String>,
+    /// A problem that needs an operator's attention, even if the database is healthy.
+    #[serde(rename = "trouble")]
+    pub problem: Option<String>,
+    /// Why the database is down: its exit status and last log lines, if known.
+    #[serde(default)]
+    pub failure: Option<String>,
+    /// Tells an operator how to read the database's log.
+    #[serde(default)]
+    #[serde(rename = "log")]
+    pub log_hint: String,
+    /// The number of automatic restarts since the manager last reset its counter.
+    #[serde(default)]
+    pub restarts: u64,
+}
+
+/// Identifies one database process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Process {
+    pub pid: u32,
+    /// The kernel's start time for the process. It distinguishes processes that reuse a PID.
+    #[serde(rename = "started")]
+    pub start_time: u64,
+    /// The built-in supervisor manages the process, so a new PID after a crash is not an external
+    /// change.
+    #[serde(rename = "kept")]
+    pub supervised: bool,
+}
+
+/// The result of an effect.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EffectDone {
+    /// The ID from `Action::Run`.
+    pub id: u64,
+    pub result: Result<EffectOutput, Failure>,
+}
+
+/// The value that a successful effect returns.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum EffectOutput {
+    Nothing,
+    /// `Effect::Start`: the new process and the digest of its executable.
+    Started {
+        process: Process,
+        digest: Digest,
+    },
+    /// `Effect::AskPeers`: maps every other healthy database to its `last_seen` time for this node,
+    /// on that peer's clock, or to `None` if it does not list this node. Empty if no peer is
+    /// healthy or the adapter has no peers to query.
+    Peers(BTreeMap<String, Option<u64>>),
+    Data(DataOutcome),
+}
+
+/// Why an effect failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    pub kind: FailureKind,
+    pub detail: String,
+    /// The daemon, its helper, the process manager or the old process failed, which says nothing
+    /// about the release (R14).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_own: bool,
+    /// The data checks refuse to proceed without an operator's consent, or a required handover
+    /// failed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_refusal: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FailureKind {
+    /// A retry may succeed.
+    #[serde(rename = "Passing")]
+    Transient,
+    /// A retry would fail in the same way, for example on a wrong digest or architecture.
+    #[serde(rename = "Lasting")]
+    Permanent,
+    DiskFull,
+    /// The effect exceeded its timeout.
+    TimedOut,
+    /// The permit's lease (`not_after_ms`) expired before the effect changed anything.
+    #[serde(rename = "Lapsed")]
+    LeaseExpired,
+    /// The effect ended early because of `Action::Cancel`.
+    Cancelled,
+}
+
+impl AppliedState {
+    /// Extracts a node's state. `plan` is the plan of the node's newest intent.
+    pub fn for_node<'a>(
+        node: &Node,
+        plan: Option<&Plan>,
+        drain_over: bool,
+        version: Cluster,
+        all_nodes: impl Iterator<Item = &'a Node>,
+    ) -> Self {
+        let is_plan_active = plan.is_some_and(|plan| plan.status.is_active());
+        Self {
+            drain_over,
+            spread: plan
+                .filter(|_| node.is_past_commit_point())
+                .map_or(Spread::Local, |plan| {
+                    Spread::around(&node.name, plan, all_nodes)
+                }),
+            cannot_record_loss: version < Cluster::THIRD,
+            can_report_own_fault: version >= Cluster::SIXTH,
+            statements: Watch::of(plan, version),
+            others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
+            generation: node.generation,
+            intent: node.intent.clone(),
+            is_plan_active,
+            is_plan_irreversible: plan.is_some_and(Plan::is_irreversible),
+            open_permits: node.open_permits.clone(),
+            result: node.result.clone(),
+            sequence: node.sequence,
+            accepted: node.accepted_digest,
+            observe_only: node.observe_only,
+        }
+    }
+}
+
+impl Failure {
+    pub fn cancelled() -> Self {
+        Self::new(FailureKind::Cancelled, "cancelled before completion")
+    }
+
+    pub fn new(kind: FailureKind, detail: impl Into<String>) -> Self {
+        Self {
+            kind,
+            detail: detail.into(),
+            is_own: false,
+            is_refusal: false,
+        }
+    }
+}

@@ -1,0 +1,128 @@
+//! The state machine that decides what a database host does next during an update, a rollback or a
+//! drain.
+//!
+//! The entry point is `advance`. It is pure: it uses no clock, disk, network, randomness or async
+//! runtime. The host crate's `driver` supplies its inputs and performs the actions that it returns,
+//! so tests and the dry run can run the same code against a model host. An operation on the host,
+//! such as a download or a stop, is an *effect*, and the driver's *executor* runs it.
+//!
+//! ```text
+//! Input                                         Action
+//! AppliedState (from the log) -+             +-> Persist                 (to disk)
+//! HealthProbe -----------------+ +---------+ +-> Propose, RequestPermit  (to the leader)
+//! EffectDone ------------------+>| advance |-+-> Run, Cancel             (to the executor)
+//! Tick, Contact, ... ----------+ +----+----+ +-> SetReady, HealthProbe
+//!                                     |
+//!                     Ledger (durable), Memory (volatile)
+//! ```
+//!
+//! The leader gives each node an *intent*, numbered by an increasing *generation*. The host works
+//! only on the newest generation, and ends that work by reporting an *answer*. Before each
+//! disruptive step it needs a *permit*, a short lease that the leader grants only if the safety
+//! checks still pass. An update or a rollback runs these steps:
+//!
+//! ```text
+//! Accepted
+//!    | drain permit
+//!    v
+//! Draining -> Flushing -> BackingUp -> Swapping ---- failure, revert, no permit,
+//!                                         |          or isolation before this point
+//!                                         | restart permit            |
+//! - - - - - - - - commit point - - - - - -|- - - - - -                v
+//!                                         | rename                Reverting
+//!                                         v                   (back in rotation)
+//! Soaking <- Rejoining <- Verifying <- Restarting                     |
+//!    |                                                                |
+//!    +---- success, or a failure after the rename ----> Answered <----+
+//! ```
+//!
+//! Before the commit point, the host can abandon the work and return the node to rotation
+//! unchanged. After it, a failure is only reported, and undoing the update takes a rollback, which
+//! is a new generation. `Soaking` checks that the database stays healthy for a set time. Staging
+//! (downloading) the release is a separate, earlier generation that needs no permit.
+//!
+//! | Modules | Role |
+//! |---|---|
+//! | `input`, `action` | The interface to the driver |
+//! | `ledger`, `memory` | Durable and volatile state |
+//! | `context`, `work` | One call of `advance`, and the dispatch to the current step |
+//! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
+//! | `part` | The substeps of each phase, as the ledger stores them |
+//! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
+//! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
+//! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
+//! | `data_checks`, `data_loss` | Protection of client data |
+//! | `fence` | How long clients wait, and the last attempt without firewall rules |
+//! | `statements` | Whether clients' statements fail more often on the release |
+
+use aegis_updates_model::base::now::Now;
+
+pub(crate) mod input;
+
+pub(crate) mod action;
+
+pub mod ledger;
+
+pub mod memory;
+
+pub mod part;
+
+mod context;
+
+mod permits;
+
+mod probes;
+
+mod reports;
+
+mod data_loss;
+mod work;
+
+mod staging;
+
+mod drain;
+
+mod swap;
+
+mod verify;
+
+mod revert;
+
+mod exits;
+mod fallback;
+mod fence;
+mod health_gate;
+mod isolation;
+mod restore;
+
+mod data_checks;
+mod statements;
+
+pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};
+pub use data_checks::{DataEffect, DataOutcome, Protection};
+pub use input::{
+    Acknowledgement, AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
+    Input, ManagerStatus, Process,
+};
+pub use ledger::{Ledger, Phase, Work};
+pub use memory::Host;
+
+/// Processes one input and returns the actions to perform, in order.
+///
+/// The caller must follow these rules:
+///
+/// - Pass `Input::Restarted` first, once the executor's lock is held. Otherwise an effect of the
+///   previous daemon could still be running.
+/// - Sync the ledger before performing any action that follows `Action::Persist`. Otherwise a crash
+///   could leave an effect that the ledger does not record.
+/// - Pass `AppliedState`, `HealthProbe`, `Contact` and `Tick` periodically. The machine queues
+///   nothing, and repeating these inputs is safe.
+///
+/// At most one `Action::Run` is outstanding at any time, across all calls. This function does not
+/// panic, whatever the ledger contains.
+pub fn advance(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
+    context::run(host, input, now)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,312 @@
+//! Decides when a host takes on new work from the leader, and requests permission for disruptive
+//! steps.
+//!
+//! The leader assigns work as an intent, numbered by an increasing generation. The host accepts
+//! only a higher generation, and never while an operation of the previous one is running, so that
+//! two generations cannot act at once.
+//!
+//! The leader repeats its safety checks before it grants a permit, so that a host cannot take its
+//! node down on an outdated decision.
+
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
+use aegis_updates_model::fleet::intent::{Goal, Intent, Permit, PermitKind};
+
+use super::action::{Action, Effect};
+use super::context::StepContext;
+use super::data_checks::DataEffect;
+use super::input::AppliedState;
+use super::ledger::{EffectOwner, IsolatedRecovery, PermitAttempt, Phase, Work};
+use super::part::Part;
+use super::{probes, reports, revert};
+
+/// The delay before a rejected permit is requested again. The safety checks change over about a
+/// second, so faster retries would not help.
+const PERMIT_RETRY_INTERVAL: Millis = Millis(1_000);
+
+/// The state of a permit request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum PermitStatus {
+    /// The newest attempt is committed, and its lease is valid until `not_after_ms`.
+    Granted {
+        not_after_ms: u64,
+    },
+    Waiting,
+    /// The permit was not granted, or not used, within `PERMIT_WAIT`.
+    Expired {
+        reason: String,
+    },
+}
+
+/// Handles an update of the replicated state.
+pub(super) fn handle_applied_state(context: &mut StepContext, applied: AppliedState) {
+    if applied.sequence > context.ledger.sequence {
+        discard_stale_work(context, &applied);
+    }
+    // If the ledger is behind the log, continue from the log's sequence number. The log would
+    // reject lower ones.
+    context.ledger.sequence = context.ledger.sequence.max(applied.sequence);
+    reports::prune_outbox(context, &applied);
+    context.ledger.accepted = applied.accepted;
+    update_deadlines(context, &applied);
+    context.memory.applied = Some(applied);
+}
+
+/// Applies timeouts that an operator changed for the current work.
+fn update_deadlines(context: &mut StepContext, applied: &AppliedState) {
+    let (Some(intent), Some(work)) = (&applied.intent, &mut context.ledger.work) else {
+        return;
+    };
+    if intent.generation == work.intent.generation {
+        work.intent.deadlines.clone_from(&intent.deadlines);
+    }
+}
+
+/// Discards work from a ledger that was restored from an old copy. The caller detects such a
+/// ledger by the log containing reports that the ledger lacks.
+///
+/// Work without an open permit has since ended, or never started. Resuming it could restart a
+/// serving database that the leader does not count as unavailable.
+fn discard_stale_work(context: &mut StepContext, applied: &AppliedState) {
+    let open = |work: &Work| {
+        let mut open = applied.open_permits.iter();
+        open.any(|permit| permit.generation == work.intent.generation)
+    };
+    if context.ledger.in_flight.is_none() {
+        context.ledger.work.take_if(|work| !open(work));
+    }
+}
+
+/// Makes the newest generation the current work, unless an effect, a restore or work past its
+/// commit point must finish first.
+pub(super) fn accept_new_generation(context: &mut StepContext) {
+    let Some(applied) = newer_applied_state(context) else {
+        return;
+    };
+    let busy = context.ledger.in_flight.is_some()
+        || matches!(
+            context.ledger.recovery,
+            Some(IsolatedRecovery::Restoring { .. } | IsolatedRecovery::Undoing { .. })
+        );
+    if busy || !may_supersede(context, &applied) {
+        return;
+    }
+    context.ledger.newest_generation = applied.generation;
+    context.memory.retry_at_ms = 0;
+    let intent = applied
+        .intent
+        .filter(|intent| intent.generation == applied.generation);
+    match intent {
+        Some(intent) => context.ledger.work = Some(Work::new(intent, context.now.ms)),
+        // An operator released the node, or the plan no longer needs it. Return it to rotation
+        // without an answer.
+        None if context.work().is_some_and(|work| !work.is_answered()) => {
+            revert::begin_revert(context, None)
+        }
+        None => {}
+    }
+}
+
+/// Cancels a download, drain wait or rehearsal whose generation is superseded, so that it does not
+/// delay the next one. A host that has lost contact with the quorum also cancels a drain wait, to
+/// return the node to rotation.
+pub(super) fn cancel_if_superseded(context: &mut StepContext) {
+    let Some(in_flight) = &context.ledger.in_flight else {
+        return;
+    };
+    let is_cancellable = match in_flight.effect {
+        Effect::Stage { .. }
+        | Effect::WaitDrained { .. }
+        | Effect::Data(DataEffect::Rehearse(_)) => true,
+        // A comparison that never ends would block the rollback for which the leader has failed it.
+        Effect::Data(DataEffect::Compare) => context.work().is_some_and(|work| {
+            context.elapsed(work.since_ms) >= work.intent.deadlines.checked_verifying_max().0
+        }),
+        _ => false,
+    };
+    let id = in_flight.id;
+    if !is_cancellable
+        || in_flight.owner != EffectOwner::Work
+        || context.memory.cancelled == Some(id)
+    {
+        return;
+    }
+    let superseded =
+        newer_applied_state(context).is_some_and(|applied| may_supersede(context, &applied));
+    let is_drain_wait = matches!(in_flight.effect, Effect::WaitDrained { .. });
+    if superseded || (is_drain_wait && probes::is_isolated(context)) {
+        context.memory.cancelled = Some(id);
+        context.actions.push(Action::Cancel { id });
+    }
+}
+
+/// Returns the replicated state if it has a generation that this host has not accepted yet.
+fn newer_applied_state(context: &StepContext) -> Option<AppliedState> {
+    let newest = context.ledger.newest_generation;
+    let applied = context.memory.applied.as_ref();
+    applied
+        .filter(|applied| applied.generation > newest)
+        .cloned()
+}
+
+/// Whether the new generation may replace the current work. After the commit point only a
+/// rollback may, because anything else could abandon the node between the swap and the start.
+fn may_supersede(context: &StepContext, applied: &AppliedState) -> bool {
+    let supersedes = |goal: &Goal| match goal {
+        Goal::Rollback { .. } => true,
+        Goal::Revert | Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain => false,
+    };
+    let intent = applied.intent.as_ref();
+    let is_rollback = intent.is_some_and(|intent| supersedes(&intent.goal));
+    let is_committed = context
+        .work()
+        .is_some_and(|work| work.past_commit_point && !work.is_answered());
+    is_rollback || !is_committed
+}
+
+/// Whether the replicated state is at this host's generation and its plan is active.
+pub(super) fn is_plan_active(context: &StepContext) -> bool {
+    context.memory.applied.as_ref().is_some_and(|applied| {
+        applied.is_plan_active && applied.generation == context.ledger.newest_generation
+    })
+}
+
+/// Returns the state of the permit, and requests it if necessary.
+///
+/// Only the newest attempt counts, and its lease runs from the time of the request. A host that
+/// was frozen therefore cannot act on a permit whose safety checks are out of date.
+pub(super) fn poll_permit(context: &mut StepContext, kind: PermitKind) -> PermitStatus {
+    let Some(work) = &context.ledger.work else {
+        return PermitStatus::Waiting;
+    };
+    let Some(request) = work
+        .permit_attempt
+        .clone()
+        .filter(|request| request.kind == kind)
+    else {
+        return request_permit(context, kind, context.now.ms);
+    };
+    // The permit is usable if it is committed and its lease has not expired.
+    let lease_end = request
+        .sent_ms
+        .map(|sent| sent.saturating_add(PERMIT_LEASE.0));
+    let is_lease_valid = lease_end.is_some_and(|end| context.now.ms <= end);
+    if let Some(not_after_ms) =
+        lease_end.filter(|_| is_lease_valid && is_granted(context, work, &request))
+    {
+        return PermitStatus::Granted { not_after_ms };
+    }
+    // Give up when all attempts together have taken too long.
+    if context.elapsed(request.first_sent_ms) >= work.permit_wait_ms(kind) {
+        let reason = request
+            .rejection
+            .or(request.previous_rejection)
+            .unwrap_or_else(|| {
+                format!(
+                    "timed out after {PERMIT_WAIT} waiting for a usable permit; no reason was given"
+                )
+            });
+        return PermitStatus::Expired { reason };
+    }
+    // Send a new attempt if the lease has expired, or some time after a rejection.
+    let retry_due = request
+        .sent_ms
+        .is_none_or(|sent| context.elapsed(sent) >= PERMIT_RETRY_INTERVAL.0);
+    if !is_lease_valid || (request.rejection.is_some() && retry_due) {
+        return request_permit(context, kind, request.first_sent_ms);
+    }
+    PermitStatus::Waiting
+}
+
+/// Sends a new attempt. `first_sent_ms` is when the first attempt at this permit was sent.
+fn request_permit(context: &mut StepContext, kind: PermitKind, first_sent_ms: u64) -> PermitStatus {
+    context.ledger.last_permit_attempt = context.ledger.last_permit_attempt.saturating_add(1);
+    let attempt = context.ledger.last_permit_attempt;
+    let Some(work) = &mut context.ledger.work else {
+        return PermitStatus::Waiting;
+    };
+    let last_rejection = work
+        .permit_attempt
+        .take()
+        .filter(|request| request.kind == kind)
+        .and_then(|request| request.rejection.or(request.previous_rejection));
+    work.permit_attempt = Some(PermitAttempt {
+        kind,
+        attempt,
+        sent_ms: Some(context.now.ms),
+        first_sent_ms,
+        rejection: None,
+        previous_rejection: last_rejection,
+    });
+    let generation = work.intent.generation;
+    context.actions.push(Action::RequestPermit(Permit {
+        generation,
+        kind,
+        attempt,
+    }));
+    PermitStatus::Waiting
+}
+
+fn is_granted(context: &StepContext, work: &Work, request: &PermitAttempt) -> bool {
+    let permit = Permit {
+        generation: work.intent.generation,
+        kind: request.kind,
+        attempt: request.attempt,
+    };
+    context.memory.applied.as_ref().is_some_and(|applied| {
+        applied.generation == permit.generation && applied.open_permits.contains(&permit)
+    })
+}
+
+/// Records a rejection if it refers to the newest attempt.
+pub(super) fn handle_permit_rejection(context: &mut StepContext, permit: &Permit, reason: String) {
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    let generation = work.intent.generation;
+    if let Some(request) = &mut work.permit_attempt
+        && generation == permit.generation
+        && request.kind == permit.kind
+        && request.attempt == permit.attempt
+    {
+        request.rejection = Some(reason);
+    }
+}
+
+impl Work {
+    /// Returns how long to wait for a permit. In a hard fork, all nodes take each step together, so
+    /// the wait includes the time that the others may need for the previous step.
+    const fn permit_wait_ms(&self, kind: PermitKind) -> u64 {
+        let deadlines = &self.intent.deadlines;
+        let others_ms = match kind {
+            _ if !self.intent.hard_fork => 0,
+            // No node serves until the old binaries are running again, so do not wait longer.
+            PermitKind::Start if self.is_rollback() => 0,
+            PermitKind::Drain => 0,
+            PermitKind::Restart => deadlines.drain_grace.0.saturating_add(deadlines.drain.0),
+            PermitKind::Start => deadlines.stop.0,
+        };
+        PERMIT_WAIT.0.saturating_add(others_ms)
+    }
+
+    pub const fn new(intent: Intent, now_ms: u64) -> Self {
+        Self {
+            intent,
+            phase: Phase::Accepted,
+            since_ms: now_ms,
+            permit_attempt: None,
+            past_commit_point: false,
+            part: Part::FIRST,
+            failed_attempts: 0,
+            failure: None,
+            replaces: None,
+            previous_binary: None,
+            working_binary: None,
+            peer_baselines: None,
+            rejoin: None,
+            protection: None,
+            statement_baseline: None,
+            last_attempt: None,
+        }
+    }
+}

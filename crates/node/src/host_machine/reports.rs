@@ -1,0 +1,257 @@
+//! Sends the host's reports to the Raft log.
+//!
+//! Reports are numbered, stored in the outbox of the ledger, and sent one at a time until the log
+//! shows them.
+//!
+//! The answer is reported again if the database changes afterwards, so that the leader stops
+//! counting a recovered node as unavailable.
+
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::Generation;
+use aegis_updates_model::fleet::observation::{
+    Database, IntentResult, Notice, Observation, Report,
+};
+use aegis_updates_model::plans::outlook::Outlook;
+use aegis_updates_model::plans::progress::Step;
+
+use super::action::Action;
+use super::context::StepContext;
+use super::input::AppliedState;
+use super::ledger::Phase;
+
+/// A commit takes milliseconds, so a report that is not applied within this time is presumed lost.
+const RESEND_INTERVAL: Millis = Millis(1_000);
+/// Changes that last less than this are not reported, so that flapping health cannot flood the log.
+const DEBOUNCE: Millis = Millis(1_000);
+/// The outbox's capacity. It fits the steps of a few generations, so only a host without a quorum
+/// reaches it. The oldest step report or notice is then dropped, but never a loss of data.
+const OUTBOX_MAX: usize = 64;
+
+/// Returns the database state from the latest probe, marked as drained if the agent holds the
+/// node out of rotation.
+pub(super) fn database(context: &StepContext) -> Database {
+    let probed = context
+        .memory
+        .probe
+        .as_ref()
+        .map(|probe| probe.database.clone());
+    let mut database = probed.unwrap_or_default();
+    database.drained |= context.ledger.drained || !context.ledger.ready;
+    database
+}
+
+/// Numbers a report and adds it to the outbox.
+pub(super) fn report(context: &mut StepContext, report: Report) {
+    let generation = match (&report, context.work()) {
+        (Report::Noticed(_), _) | (_, None) => newest_known_generation(context),
+        (_, Some(work)) => work.intent.generation,
+    };
+    context.ledger.sequence = context.ledger.sequence.saturating_add(1);
+    let observation = Observation {
+        node: context.ledger.node.clone(),
+        generation,
+        sequence: context.ledger.sequence,
+        database: database(context),
+        report,
+        outlook: None,
+    };
+    context.ledger.reported = Some(observation.database.clone());
+    context.memory.differs_since_ms = None;
+    context.ledger.outbox.push(observation);
+    if context.ledger.outbox.len() > OUTBOX_MAX {
+        let is_droppable = |pending: &Observation| match &pending.report {
+            Report::Noticed(notice) => !matches!(notice, Notice::DataLost(_)),
+            report => matches!(report, Report::Entered(_)),
+        };
+        if let Some(index) = context.ledger.outbox.iter().position(is_droppable) {
+            context.ledger.outbox.remove(index);
+        }
+    }
+}
+
+/// Sets the outlook of the report that was just added.
+pub(super) fn attach_outlook(context: &mut StepContext, outlook: Option<Outlook>) {
+    if let Some(newest) = context.ledger.outbox.last_mut() {
+        newest.outlook = outlook;
+    }
+}
+
+/// Ends the current work and reports its result.
+pub(super) fn report_answer(context: &mut StepContext, answer: IntentResult) {
+    let database = database(context);
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    work.phase = Phase::Answered {
+        answer: answer.clone(),
+        database,
+    };
+    work.since_ms = context.now.ms;
+    work.failure = None;
+    let is_committed = work.past_commit_point;
+    report(
+        context,
+        Report::Finished {
+            outcome: answer,
+            used_restart_permit: is_committed,
+        },
+    );
+}
+
+/// Reports a change in the database's state, by repeating the answer or with a notice. Does
+/// nothing during an update's steps or a revert, which send their own reports.
+pub(super) fn report_changes(context: &mut StepContext) {
+    // Nothing can be compared until the replicated state and a probe have both arrived.
+    let (Some(_), Some(_)) = (&context.memory.applied, &context.memory.probe) else {
+        return;
+    };
+    let current = database(context);
+    // If the newest generation's work has ended, its answer carries the change.
+    let previous_answer = match context
+        .work()
+        .map(|work| (&work.phase, work.past_commit_point))
+    {
+        Some((Phase::At(step), _)) if *step != Step::Staging => return,
+        Some((Phase::Reverting(_), _)) => return,
+        Some((Phase::Answered { answer, database }, is_committed))
+            if is_newest_generation(context) =>
+        {
+            Some((answer.clone(), database.clone(), is_committed))
+        }
+        _ => None,
+    };
+    // Report a difference from the last report only after it has lasted for `DEBOUNCE`. The
+    // very first report is sent immediately.
+    let last_reported = match &previous_answer {
+        Some((_, database, _)) => Some(database),
+        None => context.ledger.reported.as_ref(),
+    };
+    // A notice that was sent after the answer has replaced the answer's state in the log.
+    let newest = context.ledger.reported.as_ref();
+    if last_reported == Some(&current) && newest.is_none_or(|it| *it == current) {
+        context.memory.differs_since_ms = None;
+        return;
+    }
+    let is_first_report = last_reported.is_none();
+    let since = *context
+        .memory
+        .differs_since_ms
+        .get_or_insert(context.now.ms);
+    if !is_first_report && context.elapsed(since) < DEBOUNCE.0 {
+        return;
+    }
+    match previous_answer {
+        Some((answer, _, is_committed)) => repeat_answer(context, answer, is_committed),
+        None => report(context, Report::Noticed(Notice::Changed)),
+    }
+}
+
+/// Reports the answer again with a new sequence number, and removes any pending copy. An old
+/// copy that is already in transit has a lower number, so it cannot overwrite the new one.
+fn repeat_answer(context: &mut StepContext, answer: IntentResult, is_committed: bool) {
+    let current = database(context);
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    let generation = work.intent.generation;
+    work.phase = Phase::Answered {
+        answer: answer.clone(),
+        database: current,
+    };
+    let is_copy = |pending: &Observation| {
+        pending.generation == generation && matches!(pending.report, Report::Finished { .. })
+    };
+    let copy = context.ledger.outbox.iter().find(|it| is_copy(it));
+    let outlook = copy.and_then(|it| it.outlook);
+    context.ledger.outbox.retain(|it| !is_copy(it));
+    report(
+        context,
+        Report::Finished {
+            outcome: answer,
+            used_restart_permit: is_committed,
+        },
+    );
+    attach_outlook(context, outlook);
+}
+
+/// Whether the work belongs to the newest generation. The log rejects an answer to any other.
+fn is_newest_generation(context: &StepContext) -> bool {
+    context
+        .work()
+        .is_some_and(|work| work.intent.generation == newest_known_generation(context))
+}
+
+fn newest_known_generation(context: &StepContext) -> Generation {
+    let applied = context.memory.applied.as_ref();
+    applied
+        .map_or(context.ledger.newest_generation, |applied| {
+            applied.generation
+        })
+        .max(context.ledger.newest_generation)
+}
+
+/// Sends the oldest pending report. Only one is sent at a time, because the log would reject a
+/// report as a duplicate if a later one overtook it.
+pub(super) fn send_reports(context: &mut StepContext) {
+    let (Some(_), Some(oldest)) = (&context.memory.applied, context.ledger.outbox.first()) else {
+        return;
+    };
+    let sequence = oldest.sequence;
+    let recently_sent = context
+        .memory
+        .last_sent_report
+        .is_some_and(|(sent_sequence, at_ms)| {
+            sent_sequence == sequence && context.elapsed(at_ms) < RESEND_INTERVAL.0
+        });
+    if !recently_sent {
+        context.actions.push(Action::Propose(oldest.clone()));
+        context.memory.last_sent_report = Some((sequence, context.now.ms));
+    }
+}
+
+/// Drops reports that the log has applied or that belong to an older generation. Notices move
+/// to the new generation instead.
+pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
+    context.ledger.outbox.retain_mut(|pending| {
+        let is_notice = matches!(pending.report, Report::Noticed(_));
+        // The sequence number can stay, because the log never applied it under the old
+        // generation.
+        if is_notice && pending.generation < applied.generation {
+            pending.generation = applied.generation;
+        }
+        let is_unapplied = pending.sequence > applied.sequence;
+        let is_obsolete = pending.generation < applied.generation;
+        // The log never saw the database's state in this answer, so a notice must repeat it.
+        if is_unapplied && is_obsolete && matches!(pending.report, Report::Finished { .. }) {
+            context.ledger.reported = None;
+        }
+        is_unapplied && !is_obsolete
+    });
+}
+
+/// Drops a rejected report, unless the plan is waiting for it. Such a report may be accepted
+/// later, and dropping it would stall the plan.
+pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) {
+    let applied = context.memory.applied.clone();
+    context.ledger.outbox.retain(|pending| {
+        let is_awaited = applied.as_ref().is_some_and(|applied| {
+            applied.generation == pending.generation
+                && applied.intent.is_some()
+                && applied.result.is_none()
+        });
+        let is_essential = matches!(
+            pending.report,
+            Report::Preflight { .. }
+                | Report::Stopped
+                | Report::Statements(_)
+                | Report::SteppedAside
+                | Report::Finished { .. }
+        );
+        let is_kept = pending.sequence != sequence || (is_essential && is_awaited);
+        // As in `prune_outbox`, a notice must repeat the state in a dropped answer.
+        if !is_kept && matches!(pending.report, Report::Finished { .. }) {
+            context.ledger.reported = None;
+        }
+        is_kept
+    });
+}

@@ -1,0 +1,319 @@
+//! Returns a node to rotation on its unchanged binary (a revert), and cleans up when there is no
+//! work.
+//!
+//! Work that ends without a restart goes through the `Reverting` phase. It reinstalls the running
+//! binary if necessary, removes the prepared file, undrains the node and makes it ready. `clean_up`
+//! does the same outside any work, so that no healthy node stays drained. It also saves the last
+//! good binary, and starts a database that a failed plan left down.
+
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::limits::RECONNECT_GRACE;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::IntentResult;
+use aegis_updates_model::plans::deadlines::Deadlines;
+
+use super::action::{BinarySource, Effect};
+use super::context::{Flow, StepContext};
+use super::data_checks::DataEffect;
+use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
+use super::ledger::{EffectOwner, Phase, Work};
+use super::part::RevertPart;
+use super::work::answer_if_satisfied;
+use super::{data_checks, data_loss, isolation, permits, reports, swap};
+
+const RETRY_INTERVAL: Millis = Millis(1_000);
+pub(super) const RECHECK_INTERVAL: Millis = Millis(5_000);
+const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
+/// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
+/// retries a skipped undrain later.
+const TRIES_MAX: u32 = 3;
+/// How long a failed node must be healthy before it returns to rotation while its plan is active.
+/// The leader may be about to roll it back, and it must not serve clients in between.
+const ROLLBACK_GRACE: Millis = RECONNECT_GRACE;
+
+/// Starts a revert that ends by reporting `answer`.
+pub(super) fn revert_and_answer(context: &mut StepContext, answer: IntentResult) -> Flow {
+    begin_revert(context, Some(answer));
+    Flow::Continue
+}
+
+/// Starts a revert. `answer`, if any, is reported when the node is back in rotation.
+pub(super) fn begin_revert(context: &mut StepContext, answer: Option<IntentResult>) {
+    let now_ms = context.now.ms;
+    context.memory.retry_at_ms = 0;
+    context.update_work(|work| {
+        work.phase = Phase::Reverting(answer);
+        work.since_ms = now_ms;
+        work.part = RevertPart::Prepare.into();
+        work.failed_attempts = 0;
+        work.failure = None;
+    });
+}
+
+/// Runs the next part of a revert.
+pub(super) fn drive_revert(
+    context: &mut StepContext,
+    work: &Work,
+    answer: Option<&IntentResult>,
+    probe: &HealthProbe,
+) -> Flow {
+    if work.failure.is_some() {
+        return handle_revert_failure(context, work);
+    }
+    match RevertPart::from(work.part) {
+        part @ (RevertPart::Prepare | RevertPart::Swap) => {
+            reinstall_running_binary(context, part, probe)
+        }
+        RevertPart::ResumeSupervisor => resume_supervisor(context),
+        RevertPart::RemovePrepared => match context.ledger.prepared {
+            Some(_) => context.run_for_work(Effect::RemovePrepared),
+            None => context.next_part(),
+        },
+        RevertPart::Undrain => match data_checks::due_effect(context) {
+            // The stored writes are replayed before the undrain. If that has to wait, `clean_up`
+            // returns the node to rotation later.
+            Some(effect) if may_run_data_checks(context, work, probe) => {
+                context.run_for_work(Effect::Data(effect))
+            }
+            Some(DataEffect::Compare) => context.next_part(),
+            _ if context.ledger.drained => context.run_for_work(Effect::Undrain),
+            _ => context.next_part(),
+        },
+        RevertPart::Done => finish_revert(context, work, answer),
+    }
+}
+
+/// Whether a revert runs the data checks that are due. Staging does not, because its plan is about
+/// to restart the node, and a node that has served can no longer be restored without consent.
+fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
+    let is_staging = matches!(work.intent.goal, Goal::Stage { .. });
+    probe.database.healthy
+        && context.ledger.missing_data.is_none()
+        && !(is_staging && data_checks::is_comparison_due(context))
+}
+
+/// Reinstalls the running binary if this agent replaced the installed one. An external change
+/// is never overwritten here.
+fn reinstall_running_binary(
+    context: &mut StepContext,
+    part: RevertPart,
+    probe: &HealthProbe,
+) -> Flow {
+    let Some(running) = probe.database.digest.filter(|_| context.ledger.swapped) else {
+        context.update_work(|work| work.part = RevertPart::ResumeSupervisor.into());
+        return Flow::Continue;
+    };
+    let Some(probe) = context.fresh_probe() else {
+        return Flow::Wait;
+    };
+    if probe.database.installed == Some(running) {
+        context.update_work(|work| work.part = RevertPart::ResumeSupervisor.into());
+        return Flow::Continue;
+    }
+    if part == RevertPart::Prepare {
+        context.ledger.prepared = Some(running);
+        let deadlines = deadlines(context);
+        return context.run_for_work(Effect::Prepare {
+            digest: running,
+            from: BinarySource::Running,
+            timeout: deadlines.backup,
+        });
+    }
+    // No permit covers a revert, so there is no lease to expire.
+    context.run_for_work(Effect::Swap {
+        digest: running,
+        not_after_ms: None,
+        locked: false,
+    })
+}
+
+/// After a swap, tells the supervisor that the database should be running.
+///
+/// An earlier stop may have had no effect on the process. It would remain the supervisor's
+/// desired state, and the database would stay down after its next exit.
+fn resume_supervisor(context: &mut StepContext) -> Flow {
+    if !context.ledger.swapped {
+        return context.next_part();
+    }
+    let Some(probe) = context.fresh_probe() else {
+        return Flow::Wait;
+    };
+    let running = probe.database.digest;
+    match running.filter(|_| probe.database.installed == running) {
+        Some(digest) => context.run_for_work(swap::unplanned_start(context, digest)),
+        None => context.next_part(),
+    }
+}
+
+/// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
+fn handle_revert_failure(context: &mut StepContext, work: &Work) -> Flow {
+    if work.failed_attempts >= TRIES_MAX {
+        let resume_part = match RevertPart::from(work.part) {
+            // Without a prepared file, there is nothing to swap.
+            RevertPart::Prepare => RevertPart::ResumeSupervisor.into(),
+            _ => work.part.following(),
+        };
+        context.update_work(|work| {
+            work.part = resume_part;
+            work.failed_attempts = 0;
+            work.failure = None;
+        });
+        return Flow::Continue;
+    }
+    context.retry_after(RETRY_INTERVAL)
+}
+
+/// Makes the node ready and reports the answer.
+fn finish_revert(context: &mut StepContext, work: &Work, answer: Option<&IntentResult>) -> Flow {
+    let answer = match answer {
+        // These answers claim a healthy database, but were chosen before the revert. Check
+        // again, because the log treats such an answer with an unhealthy database as a failure.
+        Some(
+            IntentResult::AlreadyOnTarget
+            | IntentResult::RolledBack { .. }
+            | IntentResult::Recovered,
+        ) => {
+            let Some(probe) = context.fresh_probe() else {
+                return Flow::Wait;
+            };
+            let rechecked_answer = answer_if_satisfied(context, &work.intent, &probe);
+            Some(
+                rechecked_answer.unwrap_or_else(|| IntentResult::GrantReturned {
+                    reason: format!(
+                        "the node became unhealthy while returning to rotation: {}",
+                        probe.describe()
+                    ),
+                }),
+            )
+        }
+        answer => answer.cloned(),
+    };
+    context.set_ready(true);
+    match answer {
+        Some(answer) => reports::report_answer(context, answer),
+        None => context.ledger.work = None,
+    }
+    Flow::Continue
+}
+
+/// Runs when there is no unfinished work. Removes any prepared file and returns a healthy
+/// database to rotation.
+pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
+    if let Some(flow) = start_abandoned_database(context, probe) {
+        return flow;
+    }
+    if context.ledger.prepared.is_some() {
+        return context.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
+    }
+    // In an unfinished hard fork, this node may be the only one on its release, so it must not
+    // serve.
+    let must_stay_drained = isolation::is_in_unresolved_hard_fork(context);
+    let is_clean = !context.ledger.drained
+        && context.ledger.ready
+        && data_checks::due_effect(context).is_none();
+    if must_stay_drained || is_clean || !probe.database.healthy {
+        return back_up_good_binary(context, probe).unwrap_or(Flow::Wait);
+    }
+    // After a failed update, give the leader time to roll the node back before it serves again.
+    let update_failed = context.work().is_some_and(|work| {
+        let answer = match &work.phase {
+            Phase::Answered { answer, .. } => Some(answer),
+            _ => None,
+        };
+        work.past_commit_point && matches!(answer, Some(IntentResult::Failed { .. }))
+    });
+    let healthy_from_ms = context.memory.healthy_since_ms.unwrap_or(context.now.ms);
+    let answered_at_ms = context.work().map_or(0, |work| work.since_ms);
+    if update_failed
+        && permits::is_plan_active(context)
+        && context.elapsed(healthy_from_ms.max(answered_at_ms)) < ROLLBACK_GRACE.0
+    {
+        return Flow::Wait;
+    }
+    // Return to rotation, one action per call: finish the data checks, undrain, become ready.
+    if let Some(effect) = data_checks::due_effect(context) {
+        return context.run_effect(EffectOwner::Cleanup, Effect::Data(effect));
+    }
+    if context.ledger.drained {
+        return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);
+    }
+    context.set_ready(true);
+    Flow::Wait
+}
+
+/// Starts the database, once, if it is down after a failed update or rollback whose plan has
+/// ended.
+///
+/// A database can ignore a stop, which fails the work, and then crash much later. The
+/// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
+fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
+    let is_abandoned = isolation::failed_after_commit_point(context)
+        && !permits::is_plan_active(context)
+        && !isolation::is_in_unresolved_hard_fork(context);
+    let is_startable = probe.process.is_none()
+        && !probe.manager.stopped_by_operator
+        && !isolation::awaits_restore(context, probe);
+    if !is_abandoned
+        || !is_startable
+        || context.memory.restarted_for == Some(context.ledger.newest_generation)
+    {
+        return None;
+    }
+    let digest = probe.database.installed?;
+    if !context.ledger.startable_binaries().contains(&digest)
+        || data_loss::start_loses_writes(context, digest)
+    {
+        return None;
+    }
+    context.memory.restarted_for = Some(context.ledger.newest_generation);
+    data_checks::expect_unplanned_start(context);
+    Some(context.run_effect(EffectOwner::Cleanup, swap::unplanned_start(context, digest)))
+}
+
+/// Saves a copy of the running binary once it is known to be good. The database can then be
+/// started again even if the installed file is replaced or deleted.
+fn back_up_good_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
+    let last_good_digest = context.ledger.last_good.as_ref()?.digest;
+    let is_due = context.ledger.backed_up != Some(last_good_digest)
+        && context.now.ms >= context.memory.backup_retry_at_ms;
+    if !is_due || probe.database.digest != Some(last_good_digest) {
+        return None;
+    }
+    let timeout = deadlines(context).backup;
+    let digest = last_good_digest;
+    Some(context.run_effect(EffectOwner::Cleanup, Effect::BackUp { digest, timeout }))
+}
+
+/// Handles the result of an operation that `clean_up` started.
+pub(super) fn handle_cleanup_result(
+    context: &mut StepContext,
+    effect: &Effect,
+    result: &Result<EffectOutput, Failure>,
+) {
+    match (effect, result) {
+        (_, Ok(_)) => {}
+        // The cause may go away, so the check runs again without an operator.
+        (Effect::Data(DataEffect::Compare), Err(_)) => {
+            context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
+        }
+        // The data could not be copied or restored yet, so the database was not started.
+        (Effect::Start { .. }, Err(failure)) if failure.kind == FailureKind::DiskFull => {
+            context.memory.restarted_for = None;
+            context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
+        }
+        // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
+        (Effect::BackUp { .. }, Err(_)) => {
+            context.memory.backup_retry_at_ms =
+                context.now.ms.saturating_add(BACKUP_RETRY_INTERVAL.0);
+        }
+        (_, Err(_)) => context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_INTERVAL.0),
+    }
+}
+
+/// Returns the current work's timeouts, or the defaults if there is no work.
+pub(super) fn deadlines(context: &StepContext) -> Deadlines {
+    context
+        .work()
+        .map(|work| work.intent.deadlines.clone())
+        .unwrap_or_default()
+}

@@ -1,0 +1,245 @@
+//! The `Staging` step: run the preflight checks, report the rollback target, download and verify
+//! the new binary, and rehearse it on a copy of the data if the plan asks for that.
+//!
+//! Staging does not disrupt the database, so it needs no permit from the leader. It ends through
+//! `revert_and_answer`, which leaves the node in rotation and reports the result.
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::{IntentResult, Report};
+use aegis_updates_model::plans::deadlines::InFlight;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::spec::Binary;
+
+use super::action::Effect;
+use super::context::{Flow, StepContext};
+use super::input::{Failure, FailureKind, HealthProbe};
+use super::ledger::Work;
+use super::part::StagingPart;
+use super::{data_checks, fallback, probes, reports, revert, work};
+
+/// How long to wait for the installed binary's digest, which takes time to compute after the daemon
+/// starts.
+const INSTALLED_DIGEST_TIMEOUT: Millis = Millis(30_000);
+/// The retry delay doubles from one second up to this limit. An origin that restarts is retried
+/// soon, and one that is down is not polled every second by every host.
+const BACKOFF_MAX: Millis = Millis(60_000);
+
+impl super::Ledger {
+    /// Whether staging has reached its last part, the rehearsal.
+    pub fn is_rehearsing(&self) -> bool {
+        let work = self
+            .work
+            .as_ref()
+            .filter(|work| StagingPart::from(work.part) == StagingPart::Rehearse);
+        let policy = work.and_then(|work| work.intent.data_policy.as_ref());
+        self.step() == Some(Step::Staging) && policy.is_some_and(|it| !it.skip_rehearsal)
+    }
+}
+
+/// Runs the next part of staging: the preflight checks, the download, then the rehearsal.
+pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let Goal::Stage {
+        target,
+        url,
+        allow_drift,
+        back_up_data,
+    } = &work.intent.goal
+    else {
+        return Flow::Wait;
+    };
+    match StagingPart::from(work.part) {
+        StagingPart::Preflight if *back_up_data && probe.replication.is_some() => {
+            let detail = "--back-up-data cannot be used with a database that replicates, because a restored \
+                          member would lack writes that it has acknowledged; roll without it";
+            work::fail(context, Step::Staging, Class::StagingFailed, detail)
+        }
+        StagingPart::Preflight => preflight(context, work, probe, target, *allow_drift),
+        StagingPart::Fetch => fetch(context, work, target, url.as_ref(), *back_up_data),
+        StagingPart::Rehearse => data_checks::rehearse(context, work)
+            .unwrap_or_else(|| revert::revert_and_answer(context, IntentResult::Staged)),
+        StagingPart::Done => revert::revert_and_answer(context, IntentResult::Staged),
+    }
+}
+
+/// Checks that the node can be updated and rolled back, and reports its rollback target.
+/// Failing here keeps such problems from surfacing after the node is drained.
+fn preflight(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    target: &Binary,
+    allow_drift: bool,
+) -> Flow {
+    // Use a probe from after the plan started. An operator may have just edited the database's
+    // unit and started the plan for that reason.
+    if probe.at_ms < work.since_ms {
+        context.request_probe();
+        return Flow::Wait;
+    }
+    if probes::serves_unobserved(context, probe) {
+        return work::fail(
+            context,
+            Step::Staging,
+            Class::StagingFailed,
+            probe.describe(),
+        );
+    }
+    if let Some(detail) = probe.manager.other_program.clone() {
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    let observed = &probe.database;
+    // Wait a limited time for the installed binary's digest.
+    if observed.installed.is_none() && context.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0 {
+        context.request_probe();
+        return Flow::Wait;
+    }
+    // The installed binary must be the one that is running.
+    if observed.digest.is_some() && observed.digest != observed.installed && !allow_drift {
+        let describe_digest = |digest: Option<Digest>| {
+            digest.map_or("no file".to_owned(), |known_digest| known_digest.short())
+        };
+        let detail = format!(
+            "drift: {} is installed but {} is running; add `--allow-drift` to install this plan's \
+             binary, or run `aegis-updates status` to see how to start the installed one",
+            describe_digest(observed.installed),
+            describe_digest(observed.digest),
+        );
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
+    // may have caused the stop. Both rollbacks and restart plans stage without a URL, and
+    // `intent.restart` tells them apart.
+    let has_no_url = matches!(work.intent.goal, Goal::Stage { url: None, .. });
+    let is_update_or_restart = work.intent.restart || !has_no_url;
+    if probe.manager.stopped_by_operator && probe.process.is_none() && is_update_or_restart {
+        let detail = format!(
+            "the database was stopped through {}; start it there, or exclude this node from the plan",
+            probe.manager.name
+        );
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    // The process manager must not have changes pending that a rollback could not undo.
+    if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
+        let detail = format!("{drift}; fix this or add `--allow-drift`");
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    if let Some(flow) = fallback::refuse_old_version(context, work, Step::Staging, target) {
+        return flow;
+    }
+    // There must be a binary to roll back to. One that may have lost data is the last choice.
+    let (healthy, last_good) = (probe.healthy_binary(), context.ledger.last_good.clone());
+    let rollback_target = if data_checks::is_comparison_due(context) {
+        last_good.or(healthy)
+    } else {
+        healthy.or(last_good)
+    };
+    let Some(rollback_target) = rollback_target else {
+        let detail = format!(
+            "no binary to roll back to: {} and has never been seen healthy",
+            probe.describe()
+        );
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    };
+    reports::report(context, Report::Preflight { rollback_target });
+    choose_next_part(context, work, probe, target)
+}
+
+/// Decides, after the preflight checks, whether the target still has to be fetched.
+fn choose_next_part(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    target: &Binary,
+) -> Flow {
+    let observed = &probe.database;
+    // A restart plan keeps the current binary, so there is nothing to download. Nor is there for a
+    // node that runs the target but is not verified, and so is restarted as well.
+    if work.intent.restart || probe.serves(target) && data_checks::is_comparison_due(context) {
+        context.update_work(|work| work.part = StagingPart::Rehearse.into());
+        return Flow::Continue;
+    }
+    if probe.serves(target) {
+        return revert::revert_and_answer(context, IntentResult::AlreadyOnTarget);
+    }
+    // The digest matches the target, so the reported version must be what differs.
+    if observed.healthy && observed.digest == Some(target.digest) {
+        let detail = format!(
+            "the node already runs this binary, but {}",
+            probe.describe()
+        );
+        return work::fail(context, Step::Staging, Class::VersionMismatch, detail);
+    }
+    context.update_work(|work| work.part = StagingPart::Fetch.into());
+    Flow::Continue
+}
+
+/// Downloads the target, or checks the saved copy if there is no URL. Transient failures are
+/// retried until the staging timeout.
+fn fetch(
+    context: &mut StepContext,
+    work: &Work,
+    target: &Binary,
+    url: Option<&String>,
+    back_up_data: bool,
+) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    let remaining_ms = deadlines
+        .staging
+        .0
+        .saturating_sub(context.elapsed(work.since_ms));
+    if let Some(failure) = &work.failure {
+        let is_transient = matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
+        if !is_transient || work.failed_attempts > deadlines.staging_retries || remaining_ms == 0 {
+            return fail_staging(context, failure);
+        }
+        let backoff = Millis(backoff_ms(context, work));
+        return context.retry_after(backoff);
+    }
+    if remaining_ms == 0 {
+        let failure = Failure::new(FailureKind::TimedOut, "staging timed out");
+        return fail_staging(context, &failure);
+    }
+    let timeout = Millis(remaining_ms);
+    let probe = context.memory.probe.as_ref();
+    let running = probe.and_then(|probe| probe.database.version.clone());
+    context.run_for_work(match url {
+        Some(url) => Effect::Stage {
+            target: target.clone(),
+            running,
+            url: url.clone(),
+            back_up_data,
+            hands_over_work: deadlines.in_flight == InFlight::Delegate,
+            hooks: work.hooks(),
+            timeout,
+        },
+        None => Effect::CheckBackup {
+            digest: target.digest,
+            restore: work.intent.backup_to_restore.clone(),
+        },
+    })
+}
+
+fn fail_staging(context: &mut StepContext, failure: &Failure) -> Flow {
+    work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
+}
+
+/// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do
+/// not retry together. The jitter is a hash of the node, generation and attempt, which keeps
+/// the machine deterministic.
+fn backoff_ms(context: &StepContext, work: &Work) -> u64 {
+    let base_delay_ms = 1_000_u64
+        .checked_shl(work.failed_attempts.saturating_sub(1).min(16))
+        .unwrap_or(BACKOFF_MAX.0)
+        .min(BACKOFF_MAX.0);
+    let seed = format!(
+        "{} {} {}",
+        context.ledger.node, work.intent.generation, work.failed_attempts
+    );
+    let jitter = Digest::of(seed.as_bytes());
+    let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));
+    // `jitter` is one byte, which is scaled to between 0% and 25% of the delay.
+    base_delay_ms + base_delay_ms / 4 * jitter / 255
+}

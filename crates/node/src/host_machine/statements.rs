@@ -1,0 +1,290 @@
+//! Follows the database's statement counters, and has them judged at the end of a roll's soak.
+//!
+//! The driver reads the counters whenever `Host::wants_statements` is true. The history up to the
+//! commit point becomes the baseline, which the ledger stores. It starts over in the soak, which
+//! follows the replay of the peers' writes. A canary is watched until the plan leaves it.
+
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::Generation;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::{IntentResult, Report};
+use aegis_updates_model::plans::data_policy::SQL;
+use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::statement_watch::Watch;
+use aegis_updates_model::statements::{
+    Baseline, Counters, History, Judgement, Unread, Verdict, judge,
+};
+
+use super::context::StepContext;
+use super::input::Process;
+use super::ledger::{Phase, Work};
+use super::memory::{Host, Memory};
+use super::reports;
+
+/// Outside a roll, readings are rare, because an Aegis without users logs a warning for each.
+const IDLE_INTERVAL: Millis = Millis(60_000);
+const READ_INTERVAL: Millis = Millis(10_000);
+const RETRY_INTERVAL: Millis = Millis(1_000);
+/// How long a judgement waits for a current reading.
+const READ_WAIT: Millis = Millis(5_000);
+
+/// A point of an update that needs a reading without delay.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Milestone {
+    Granted,
+    SoakStart,
+    SoakEnd,
+    CanaryEnd,
+}
+
+/// The volatile state of the check.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Tracker {
+    is_supported: bool,
+    /// When the last attempt to read began, and the last successful one.
+    attempted_ms: Option<u64>,
+    read_ms: Option<u64>,
+    /// The last reading, and the process that it describes.
+    counters: Counters,
+    process: Option<Process>,
+    history: History,
+    /// The update in whose soak the history started over.
+    restarted_for: Option<Generation>,
+    /// The latest milestone, and when it was reached.
+    milestone: Option<(Generation, Milestone)>,
+    milestone_ms: u64,
+}
+
+impl Tracker {
+    /// `soaked` is the generation of an update that has reached its soak and awaits a judgement.
+    fn record(&mut self, counters: Counters, process: Option<Process>, soaked: Option<Generation>) {
+        let own = counters.own.minus(self.counters.own);
+        if soaked.is_some() && self.restarted_for != soaked {
+            self.restarted_for = soaked;
+            self.history = History::default();
+        } else if self.process == process && counters.all.total >= self.counters.all.total {
+            self.history
+                .record(counters.all.minus(self.counters.all).minus(own));
+        } else if soaked.is_none() {
+            // The errors of a release that was rolled back must not excuse the next one.
+            self.history = History::default();
+            self.history.record(counters.all.minus(own));
+        }
+        (self.counters, self.process) = (counters, process);
+    }
+
+    fn reach(&mut self, generation: Generation, milestone: Milestone, now_ms: u64) {
+        if self.milestone < Some((generation, milestone)) {
+            self.milestone = Some((generation, milestone));
+            self.milestone_ms = now_ms;
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        self.read_ms >= Some(self.milestone_ms)
+    }
+
+    fn awaits_reading(&self, now_ms: u64) -> bool {
+        self.is_supported
+            && !self.is_current()
+            && now_ms.saturating_sub(self.milestone_ms) < READ_WAIT.0
+    }
+
+    fn judge(&self, generation: Generation, baseline: Baseline) -> Judgement {
+        let is_counting = self.restarted_for == Some(generation);
+        // A canary's earlier statements must not hide that it fails now.
+        if is_counting && self.milestone == Some((generation, Milestone::CanaryEnd)) {
+            let recent = judge(baseline, Some(self.history.recent()));
+            if recent.verdict == Verdict::Rose {
+                return recent;
+            }
+        }
+        let judgement = judge(baseline, is_counting.then(|| self.history.sum()));
+        // Earlier readings can show a rise, but cannot rule one out.
+        if self.is_current() || judgement.verdict == Verdict::Rose {
+            judgement
+        } else {
+            judge(baseline, None)
+        }
+    }
+}
+
+impl Host {
+    /// Whether the driver should read the counters now, and pass them as `Input::Statements`.
+    pub fn wants_statements(&self, now_ms: u64) -> bool {
+        let (tracker, probe) = (&self.memory.statements, self.memory.probe.as_ref());
+        let interval = if tracker.awaits_reading(now_ms) {
+            RETRY_INTERVAL
+        } else if watch(&self.memory) == Watch::Off {
+            IDLE_INTERVAL
+        } else {
+            READ_INTERVAL
+        };
+        let is_due =
+            |at_ms: u64| at_ms < tracker.milestone_ms || now_ms.saturating_sub(at_ms) >= interval.0;
+        let is_restarting = matches!(
+            self.ledger.step(),
+            Some(Step::Restarting | Step::Verifying | Step::Rejoining)
+        );
+        !is_restarting
+            && probe.is_some_and(|it| it.database.healthy)
+            && tracker.attempted_ms.is_none_or(is_due)
+    }
+
+    /// Whether a running roll depends on the counters.
+    pub fn judges_statements(&self) -> bool {
+        let work = self.ledger.work.as_ref();
+        watch(&self.memory) != Watch::Off && work.is_some_and(|it| it.statement_baseline.is_some())
+    }
+}
+
+fn watch(memory: &Memory) -> Watch {
+    memory
+        .applied
+        .as_ref()
+        .map_or(Watch::Off, |it| it.statements)
+}
+
+const fn is_updated(work: &Work) -> bool {
+    matches!(
+        work.phase,
+        Phase::Answered {
+            answer: IntentResult::Updated { .. },
+            ..
+        }
+    )
+}
+
+pub(super) fn handle_reading(
+    context: &mut StepContext,
+    at_ms: u64,
+    reading: Result<Counters, Unread>,
+) {
+    let soaked = context
+        .work()
+        .filter(|it| it.statement_baseline.is_some())
+        .filter(|it| it.phase == Phase::At(Step::Soaking) || is_updated(it))
+        .map(|it| it.intent.generation);
+    let process = context.memory.probe.as_ref().and_then(|it| it.process);
+    let tracker = &mut context.memory.statements;
+    tracker.attempted_ms = Some(at_ms);
+    tracker.is_supported = reading != Err(Unread::Unsupported);
+    if let Ok(counters) = reading {
+        tracker.read_ms = Some(at_ms);
+        tracker.record(counters, process, soaked);
+    }
+}
+
+/// Stores the baseline, starts the soak's count and watches a canary. Runs after every input.
+pub(super) fn track(context: &mut StepContext) {
+    let (watch, now_ms) = (watch(context.memory), context.now.ms);
+    let tracker = &mut context.memory.statements;
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    // Once the operator has accepted a loss of tables, failing statements say nothing about the release.
+    let policy = work.intent.data_policy.as_ref();
+    if watch == Watch::Off
+        || !tracker.is_supported
+        || policy.is_some_and(|it| it.accepts(SQL))
+        || !matches!(work.intent.goal, Goal::Update { .. })
+    {
+        return;
+    }
+    let generation = work.intent.generation;
+    if work.phase == Phase::At(Step::Soaking) {
+        tracker.reach(generation, Milestone::SoakStart, now_ms);
+    } else if !work.past_commit_point && !work.is_answered() {
+        tracker.reach(generation, Milestone::Granted, now_ms);
+        if tracker.read_ms.is_some() || work.statement_baseline.is_none() {
+            work.statement_baseline = Some(tracker.history.baseline());
+        }
+    } else if let Some(baseline) = work.statement_baseline.filter(|_| is_updated(work)) {
+        if watch != Watch::Canary {
+            tracker.reach(generation, Milestone::CanaryEnd, now_ms);
+        }
+        let is_final = watch != Watch::Canary && !tracker.awaits_reading(now_ms);
+        let judgement = tracker.judge(generation, baseline);
+        if is_final || judgement.verdict == Verdict::Rose {
+            work.statement_baseline = None;
+            reports::report(context, Report::Statements(judgement));
+        }
+    }
+}
+
+/// Reports the judgement at the end of the soak. Returns false while it waits for a reading.
+pub(super) fn conclude_soak(context: &mut StepContext, work: &Work) -> bool {
+    let Some(baseline) = work.statement_baseline else {
+        return true;
+    };
+    let (generation, now_ms) = (work.intent.generation, context.now.ms);
+    let watch = watch(context.memory);
+    // A restarted daemon that has not seen the plan yet must still report.
+    let is_wanted = watch != Watch::Off || context.memory.applied.is_none();
+    let tracker = &mut context.memory.statements;
+    tracker.reach(generation, Milestone::SoakEnd, now_ms);
+    if is_wanted && tracker.awaits_reading(now_ms) {
+        return false;
+    }
+    let judgement = tracker.judge(generation, baseline);
+    if is_wanted {
+        reports::report(context, Report::Statements(judgement));
+    }
+    if watch != Watch::Canary || judgement.verdict == Verdict::Rose {
+        context.update_work(|work| work.statement_baseline = None);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::statements::Counts;
+
+    use super::*;
+
+    #[test]
+    fn canary_that_has_begun_to_fail_is_noticed() {
+        let (mut tracker, generation) = (Tracker::default(), Generation::default());
+        let counts = |failed, total| Counts {
+            total,
+            failed,
+            duration_ms: 0,
+        };
+        tracker.history.record(counts(0, 5_000));
+        let baseline = tracker.history.baseline();
+        for _ in 0..6 {
+            tracker.history.record(counts(50, 50));
+        }
+        (tracker.restarted_for, tracker.read_ms) = (Some(generation), Some(0));
+        tracker.reach(generation, Milestone::CanaryEnd, 0);
+        assert_eq!(tracker.judge(generation, baseline).verdict, Verdict::Rose);
+    }
+
+    #[test]
+    fn history_omits_own_statements_the_replay_and_other_releases() {
+        let mut tracker = Tracker::default();
+        let mut total_after = |pid: u32, all: u64, own: u64, is_soaking: bool| {
+            let [all, own] = [all, own].map(|total| Counts {
+                total,
+                ..Counts::default()
+            });
+            let process = Process {
+                pid,
+                start_time: 0,
+                supervised: true,
+            };
+            tracker.record(
+                Counters { all, own },
+                Some(process),
+                is_soaking.then(Generation::default),
+            );
+            tracker.history.sum().total
+        };
+        assert_eq!(total_after(1, 100, 10, false), 90);
+        assert_eq!(total_after(1, 150, 40, false), 110);
+        assert_eq!(total_after(2, 500, 60, true), 0, "the replay");
+        assert_eq!(total_after(2, 530, 65, true), 25);
+        assert_eq!(total_after(3, 900, 65, true), 25, "a crash in the soak");
+        assert_eq!(total_after(4, 12, 70, false), 7, "a rollback");
+    }
+}

@@ -1,0 +1,358 @@
+//! The `Swapping` and `Restarting` steps: obtain the restart permit, rename the new binary into
+//! place, stop the old process and start the new one.
+//!
+//! Using the restart permit for the rename is the update's commit point: from then on, the work
+//! either runs to its reported result or is rolled back.
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::intent::{Goal, PermitKind};
+use aegis_updates_model::fleet::observation::{IntentResult, Report};
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::progress::Step;
+
+use super::action::{DataCopy, Effect, LaunchConfig, Restore};
+use super::context::{Flow, StepContext};
+use super::input::{Failure, HealthProbe};
+use super::ledger::Work;
+use super::part::{RestartPart, SwapPart};
+use super::permits::PermitStatus;
+use super::{drain, fallback, permits, probes, reports, revert, work};
+
+/// The timeout for the peer query between stop and start. It is short because it adds to the
+/// downtime. A peer that misses it provides no baseline.
+const PEER_BASELINE_TIMEOUT: Millis = Millis(500);
+/// The delay before a failed start is retried.
+const START_RETRY_INTERVAL: Millis = Millis(1_000);
+
+/// Installs the new binary: verifies the prepared file in this daemon process, obtains the restart
+/// permit and renames the file.
+pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let Some(target_digest) = work.intent.goal.target_binary().map(|binary| binary.digest) else {
+        return Flow::Wait;
+    };
+    if let Some(failure) = &work.failure {
+        return work::fail_with_effect_error(context, Step::Swapping, Class::ApplyFailed, failure);
+    }
+    let part = SwapPart::from(work.part);
+    if part == SwapPart::Done {
+        return work::enter(context, Step::Restarting);
+    }
+    if work.past_commit_point {
+        // The daemon restarted or the lease expired during the swap. If the rename did not
+        // happen, the permit is unused and a new one is needed.
+        let Some(probe) = context.fresh_probe() else {
+            return Flow::Wait;
+        };
+        if probe.database.installed == Some(target_digest) {
+            return work::enter(context, Step::Restarting);
+        }
+        if probe.database.installed.is_some() {
+            context.ledger.swapped = false;
+            context.update_work(|work| work.past_commit_point = false);
+            return Flow::Continue;
+        }
+        context.request_probe();
+        return Flow::Wait;
+    }
+    // Verify the prepared file, unless that is done or the binary is already installed.
+    if part == SwapPart::VerifyFile {
+        let installed = probe.database.installed == Some(target_digest);
+        if installed || context.memory.verified_binary == Some(target_digest) {
+            return context.next_part();
+        }
+        // Drop any permit request, because its lease could expire while the file is read.
+        context.update_work(|work| work.permit_attempt = None);
+        return drain::prepare(context, work, target_digest);
+    }
+    // Wait for the load balancers, or the stop could fail client requests. A
+    // previous daemon may have crashed before load balancers noticed the drain, or the database
+    // may be up again.
+    let grace = BalancerWait::DrainGrace;
+    if !probe.is_down() && !context.balancers_follow(work, context.ledger.unready_since_ms, grace) {
+        return Flow::Wait;
+    }
+    match permits::poll_permit(context, PermitKind::Restart) {
+        PermitStatus::Waiting => Flow::Wait,
+        // No node has stopped yet, so failing abandons the hard fork on all of them.
+        PermitStatus::Expired { reason } if work.intent.hard_fork && !work.is_rollback() => {
+            work::fail(context, Step::Swapping, Class::Unreachable, reason)
+        }
+        PermitStatus::Expired { reason } => {
+            revert::revert_and_answer(context, IntentResult::GrantReturned { reason })
+        }
+        PermitStatus::Granted { not_after_ms } => {
+            commit_swap(context, work, target_digest, not_after_ms)
+        }
+    }
+}
+
+/// Passes the commit point: records the swap in the ledger, then renames within the permit's
+/// lease.
+fn commit_swap(
+    context: &mut StepContext,
+    work: &Work,
+    target_digest: Digest,
+    not_after_ms: u64,
+) -> Flow {
+    if let Some(flow) = drain::revert_if_recovered(context, work) {
+        return flow;
+    }
+    if let Some(target) = work.intent.goal.target_binary()
+        && let Some(flow) = fallback::refuse_old_version(context, work, Step::Swapping, target)
+    {
+        return flow;
+    }
+    if let Some(flow) = drain::revert_if_leading(context, work) {
+        return flow;
+    }
+    let observed = context.memory.probe.as_ref().map(|probe| &probe.database);
+    let installed = observed.and_then(|observed| observed.installed);
+    let previous_digest = work
+        .previous_binary
+        .or(observed.and_then(|observed| observed.digest))
+        .or(installed);
+    context.update_work(|work| {
+        (work.past_commit_point, work.previous_binary) = (true, previous_digest)
+    });
+    if work.intent.backup_to_restore.is_some() {
+        context.ledger.awaiting_restore = Some(target_digest);
+    }
+    // The binary is already in place, so there is nothing to rename.
+    if installed == Some(target_digest) && context.ledger.prepared != Some(target_digest) {
+        return context.next_part();
+    }
+    context.ledger.swapped = true;
+    context.run_for_work(Effect::Swap {
+        digest: target_digest,
+        not_after_ms: Some(not_after_ms),
+        locked: context.work().is_some_and(Work::must_stay_down),
+    })
+}
+
+/// Restarts the database: stops the old process, asks peers when they last saw it (the baseline
+/// for `Rejoining`), and starts the new process.
+pub(super) fn drive_restarting(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Flow {
+    let goal = &work.intent.goal;
+    let Some(target_digest) = goal.target_binary().map(|binary| binary.digest) else {
+        return Flow::Wait;
+    };
+    match RestartPart::from(work.part) {
+        RestartPart::Stop => stop(context, work, probe, target_digest),
+        // All peers are down too, so there is no baseline. Tell the leader that this node has
+        // stopped.
+        RestartPart::AskPeers if work.intent.hard_fork => {
+            reports::report(context, Report::Stopped);
+            context.update_work(|work| {
+                work.peer_baselines.get_or_insert_default();
+            });
+            context.next_part()
+        }
+        // A rollback is verified by the node's own health and needs no baseline. A failed query
+        // does not delay the start either.
+        RestartPart::AskPeers
+            if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() =>
+        {
+            context.update_work(|work| {
+                work.peer_baselines.get_or_insert_default();
+            });
+            context.next_part()
+        }
+        RestartPart::AskPeers => context.run_for_work(Effect::AskPeers {
+            timeout: PEER_BASELINE_TIMEOUT,
+        }),
+        RestartPart::Start => start(context, work, target_digest),
+        RestartPart::Done => work::enter(context, Step::Verifying),
+    }
+}
+
+/// Stops the old process. A failed stop is ignored if the database is down anyway.
+fn stop(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    target_digest: Digest,
+) -> Flow {
+    if let Some(failure) = &work.failure {
+        return match context.fresh_probe() {
+            None => Flow::Wait,
+            Some(probe) if probe.is_down() => context.next_part(),
+            Some(_) => fail_restart(context, failure),
+        };
+    }
+    let is_replacement = |process| {
+        work.replaces
+            .is_some_and(|old| !old.is_same_process(&process))
+    };
+    if probe.process.is_some_and(is_replacement) && probe.database.digest == Some(target_digest) {
+        // The restart happened before this daemon started. Do not stop the new process.
+        context.ledger.swapped = false;
+        return work::enter(context, Step::Verifying);
+    }
+    // Do not stop a healthy database before catching up with the log. The ledger may be an old
+    // copy that describes work that ended long ago.
+    if probe.database.healthy && !probes::has_contact_since_start(context) {
+        return Flow::Wait;
+    }
+    if let Some(flow) = drain::revert_if_recovered(context, work) {
+        return flow;
+    }
+    if let Some(process) = probe.process {
+        context.update_work(|work| {
+            work.replaces.get_or_insert(process);
+        });
+    }
+    // Stop even if no process is running. The supervisor may have started the old binary since
+    // the probe, or may be about to.
+    context.run_for_work(Effect::Stop {
+        timeout: work.intent.deadlines.stop,
+        stays_down: work.must_stay_down(),
+    })
+}
+
+/// Builds the operation that starts the database during recovery or cleanup. A release that was
+/// installed but never started still gets its data-directory copy, without which it could not
+/// be rolled back.
+pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
+    let installs_digest = |work: &&Work| {
+        work.intent
+            .goal
+            .target_binary()
+            .is_some_and(|target_digest| target_digest.digest == digest)
+    };
+    let unstarted_work = context
+        .work()
+        .filter(|_| context.ledger.swapped)
+        .filter(installs_digest);
+    Effect::Start {
+        digest,
+        launch_config: LaunchConfig::Previous { plan: None },
+        copy: unstarted_work.and_then(Work::data_copy),
+        restore: None,
+        steps_aside: context.ledger.is_restoring() && context.memory.has_restore_failed_to_start,
+        timeout: revert::deadlines(context).start,
+    }
+}
+
+/// Starts the new process, with retries. A hard fork first waits for the start permit, so that
+/// the two versions never run together.
+fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    if let Some(failure) = &work.failure {
+        if failure.is_refusal {
+            fallback::record_stopped_binary(context, work);
+        }
+        if failure.is_refusal || work.failed_attempts > deadlines.restart_retries {
+            return fail_restart(context, failure);
+        }
+        return context.retry_after(START_RETRY_INTERVAL);
+    }
+    if work.intent.hard_fork {
+        match permits::poll_permit(context, PermitKind::Start) {
+            PermitStatus::Granted { .. } => {}
+            PermitStatus::Waiting => return Flow::Wait,
+            PermitStatus::Expired { reason } if !work.is_rollback() => {
+                return work::fail(context, Step::Restarting, Class::Unreachable, reason);
+            }
+            // Start anyway, so that one unreachable host cannot keep the whole cluster down.
+            PermitStatus::Expired { .. } => {}
+        }
+    }
+    context.run_for_work(planned_start(work, target_digest))
+}
+
+pub(super) fn planned_start(work: &Work, target_digest: Digest) -> Effect {
+    let deadlines = &work.intent.deadlines;
+    Effect::Start {
+        digest: target_digest,
+        launch_config: if work.is_rollback() {
+            LaunchConfig::Previous {
+                plan: Some(work.intent.plan),
+            }
+        } else {
+            LaunchConfig::Configured {
+                plan: work.intent.plan,
+            }
+        },
+        copy: work.data_copy(),
+        restore: work.intent.backup_to_restore.clone().map(|backup| Restore {
+            backup,
+            timeout: deadlines.backup,
+        }),
+        steps_aside: work.last_attempt.is_some(),
+        timeout: deadlines.start,
+    }
+}
+
+fn fail_restart(context: &mut StepContext, failure: &Failure) -> Flow {
+    let class = Class::LauncherActivationFailed;
+    work::fail_with_effect_error(context, Step::Restarting, class, failure)
+}
+
+impl Work {
+    /// Whether the work is a rollback, either within its plan or of a plan that has ended.
+    pub const fn is_rollback(&self) -> bool {
+        matches!(
+            self.intent.goal,
+            Goal::Rollback { .. }
+                | Goal::Update {
+                    is_rollback_plan: true,
+                    ..
+                }
+        )
+    }
+
+    /// Returns the hooks to run. A rollback runs none, so that a broken hook cannot block it.
+    pub fn hooks(&self) -> Vec<NodeName> {
+        if self.is_rollback() {
+            Vec::new()
+        } else {
+            self.intent.hooks.clone()
+        }
+    }
+
+    /// Whether the database must stay down between stop and start, for a hard fork or while data is
+    /// copied or restored. The process manager would otherwise restart it immediately.
+    fn must_stay_down(&self) -> bool {
+        let protection_needs_downtime = self
+            .protection
+            .is_some_and(|protection| protection.stays_down);
+        protection_needs_downtime
+            || self.intent.hard_fork
+            || self.data_copy().is_some()
+            || self.intent.backup_to_restore.is_some()
+    }
+
+    /// Returns the data-directory copy to make before the start, if any.
+    ///
+    /// A copy is labelled with the binary whose data it holds, and is restored when that binary
+    /// next starts. It is therefore never labelled with the update's target, whose next start would
+    /// discard later writes.
+    pub fn data_copy(&self) -> Option<DataCopy> {
+        let Goal::Update {
+            target,
+            rollback_target,
+            back_up_data: true,
+            ..
+        } = &self.intent.goal
+        else {
+            return None;
+        };
+        // Use the rollback target. If that is the same binary as the update's target, use the
+        // binary that ran before.
+        let mut owners = [rollback_target.digest]
+            .into_iter()
+            .chain(self.previous_binary);
+        Some(DataCopy {
+            binary: owners.find(|owner| *owner != target.digest)?,
+            plan: self.intent.plan,
+            timeout: self.intent.deadlines.backup,
+        })
+    }
+}

@@ -1,0 +1,387 @@
+//! The steps of a node's update that follow the database restart: `Verifying`, `Rejoining` and
+//! `Soaking`.
+//!
+//! The database must be healthy at the expected version before the node returns to rotation. It
+//! must then soak before the host reports success and the next node can be updated. This keeps a
+//! bad release from reaching clients or further nodes.
+//!
+//! Each step consists of parts (`Work::part`). Host checks are the plan's hooks and the checks in
+//! the host's configuration. A baseline is the time at which a peer database last saw this node
+//! before the restart.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_model::base::duration::{Millis, format_duration};
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
+use aegis_updates_model::fleet::intent::Goal;
+use aegis_updates_model::fleet::observation::Rejoin;
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::progress::Step;
+
+use super::action::Effect;
+use super::context::{Flow, StepContext};
+use super::health_gate::{await_recent_probe, fail_health_check, fail_if_unhealthy, outside_cause};
+use super::input::{FailureKind, HealthProbe};
+use super::ledger::{Phase, Work};
+use super::part::{RejoinPart, SoakPart};
+use super::{data_checks, exits, statements, work};
+
+/// The interval between peer queries. Databases exchange heartbeats every few seconds.
+const PEER_QUERY_INTERVAL: Millis = Millis(500);
+const PEERS_TIMEOUT: Millis = Millis(2_000);
+/// How long to wait for any peer to list this node before relying on the node's own health.
+///
+/// Aegis contacts its peers after two seconds and then every five.
+const PEER_LISTING_TIMEOUT: Millis = Millis(10_000);
+/// The delay before a failed undrain is retried.
+const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
+/// The delay before the host checks are run again.
+const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
+const CHECK_TIMEOUT: Millis = Millis(10_000);
+
+impl Work {
+    /// Returns by how much the comparison starts ahead of the last but one health probe. Only its slow
+    /// parts run in that time, so it cannot end before that probe would.
+    ///
+    /// A release gets one such attempt. A rollback needs none, because its probes follow each other closely.
+    pub fn comparison_lead(&self) -> Option<Millis> {
+        let deadlines = &self.intent.deadlines;
+        let is_first_attempt =
+            self.phase == Phase::At(Step::Verifying) && self.failed_attempts == 0;
+        (is_first_attempt && !self.is_rollback() && deadlines.health_successes > 2)
+            .then_some(deadlines.health_interval)
+    }
+}
+
+/// Waits for enough consecutive healthy probes at the expected version, and runs the data checks.
+pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    // Require at least one, because zero would disable verification.
+    let required_probes = deadlines.health_successes.max(1);
+    if context.memory.good_probes >= required_probes {
+        if let Some(flow) = data_checks::verify_data(context, work) {
+            return flow;
+        }
+        // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
+        // undrain.
+        let can_serve_early = probe.serves_alone && work.failure.is_none();
+        if can_serve_early && !waits_for_others(context, work) {
+            if context.ledger.drained {
+                return context.run_for_work(Effect::Undrain);
+            }
+            context.set_ready(true);
+        }
+        return work::enter(context, Step::Rejoining);
+    }
+    // The comparison fills the wait for the last probes. It must not end before the last but one,
+    // because once it has passed, a rollback no longer restores the whole copy.
+    let probes_left = if work.comparison_lead().is_some() {
+        2
+    } else {
+        1
+    };
+    if context.memory.good_probes >= required_probes.saturating_sub(probes_left).max(1)
+        && data_checks::is_comparison_due(context)
+        && let Some(flow) = data_checks::verify_data(context, work)
+    {
+        return flow;
+    }
+    // Not verified yet. Fail early on repeated crashes or on a consistently wrong version.
+    if let Some(detail) = exits::verification_failure(context, work, probe) {
+        return work::fail(context, Step::Verifying, Class::HealthGateFailed, detail);
+    }
+    if context.memory.wrong_versions >= required_probes {
+        let expected_version = work
+            .intent
+            .goal
+            .target_binary()
+            .map(|binary| binary.version.as_str());
+        let detail = match (probe.database.version.as_deref(), expected_version) {
+            (Some(reported), Some(expected_version)) => {
+                format!(
+                    "the database reports version {reported}, but the plan expects {expected_version}"
+                )
+            }
+            _ => probe.describe(),
+        };
+        return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
+    }
+    // The timeout starts again after each data check, whose time and load are not the release's
+    // fault (R14). `verify_data` limits their repetition.
+    let own_ms = context.memory.changed_ms.saturating_sub(work.since_ms);
+    let timeout = Millis(deadlines.verify.0.saturating_add(own_ms));
+    if context.elapsed(work.since_ms) < timeout.0 {
+        return Flow::Wait;
+    }
+    if let Some(flow) = await_recent_probe(context, work, Step::Verifying, probe, timeout) {
+        return flow;
+    }
+    // Do not time out in the middle of a run of healthy probes.
+    if context.memory.good_probes > 0 {
+        return Flow::Wait;
+    }
+    let detail = format!(
+        "{}, {} after it started",
+        probe.describe(),
+        format_duration(timeout.0)
+    );
+    if context.memory.wrong_versions > 0 {
+        return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
+    }
+    let detail = work::add_timeout_flag_if_running(context, detail, "--verify-deadline");
+    fail_health_check(context, Step::Verifying, probe, detail)
+}
+
+/// Returns the node to rotation: waits until it has rejoined, undrains it, makes it ready and
+/// waits up to `ready_settle` for load balancers to notice.
+pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    if let Some(flow) = fail_if_unhealthy(context, work, probe) {
+        return flow;
+    }
+    let timed_out = context.elapsed(work.since_ms) >= deadlines.rejoin.0;
+    match RejoinPart::from(work.part) {
+        RejoinPart::AwaitPeers if work.rejoin.is_some() => context.next_part(),
+        // If the adapter reports on replication, wait until the database has caught up.
+        RejoinPart::AwaitPeers if probe.replication.is_some() => {
+            await_catch_up(context, work, probe, timed_out)
+        }
+        // Otherwise wait until a peer sees the node. A rollback does not wait.
+        RejoinPart::AwaitPeers if matches!(work.intent.goal, Goal::Rollback { .. }) => {
+            accept_own_health(context)
+        }
+        // If no peer lists this node at all, stop waiting and rely on the node's own health.
+        RejoinPart::AwaitPeers
+            if !is_listed_by_any_peer(work.peer_baselines.as_ref())
+                && (timed_out
+                    || context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
+                        && has_peer_baseline(work)) =>
+        {
+            accept_own_health(context)
+        }
+        RejoinPart::AwaitPeers if timed_out => {
+            let detail = match &work.failure {
+                Some(failure) => format!("failed to query any peer: {}", failure.detail),
+                None => "no healthy peer saw this database rejoin".to_owned(),
+            };
+            let detail = work::add_timeout_flag_if_running(context, detail, "--rejoin-deadline");
+            work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
+        }
+        RejoinPart::AwaitPeers => {
+            context.memory.retry_at_ms = context.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
+            context.run_for_work(Effect::AskPeers {
+                timeout: PEERS_TIMEOUT,
+            })
+        }
+        // Undrain, with retries until the step's timeout.
+        RejoinPart::Undrain if waits_for_others(context, work) => Flow::Wait,
+        RejoinPart::Undrain if !context.ledger.drained => return_to_rotation(context),
+        RejoinPart::Undrain => match &work.failure {
+            Some(failure) if timed_out => {
+                work::fail_with_effect_error(context, Step::Rejoining, Class::RejoinFailed, failure)
+            }
+            Some(_) => context.retry_after(UNDRAIN_RETRY_INTERVAL),
+            None => context.run_for_work(Effect::Undrain),
+        },
+        // Become ready, and give load balancers time to notice.
+        RejoinPart::Settle if !context.ledger.ready => return_to_rotation(context),
+        RejoinPart::Settle
+            if !context.balancers_follow(work, work.since_ms, BalancerWait::ReadySettle) =>
+        {
+            Flow::Wait
+        }
+        RejoinPart::Settle => work::enter(context, Step::Soaking),
+    }
+}
+
+/// Waits until the database has caught up with its replication group. At the timeout an update
+/// fails, but a healthy rollback continues, because there is no older binary to return to.
+fn await_catch_up(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    timed_out: bool,
+) -> Flow {
+    let replication = probe.replication.as_ref();
+    match replication.and_then(|replication| replication.caught_up.as_ref().err()) {
+        None => {
+            context.update_work(|work| work.rejoin = Some(Rejoin::Peers));
+            context.next_part()
+        }
+        Some(_) if !timed_out => Flow::Wait,
+        Some(_) if probe.database.healthy && matches!(work.intent.goal, Goal::Rollback { .. }) => {
+            accept_own_health(context)
+        }
+        Some(why) => {
+            let timeout = work.intent.deadlines.rejoin;
+            let detail = format!("the database did not catch up within {timeout}: {why}");
+            let detail = match outside_cause(context, probe) {
+                Some(cause) => format!("{detail}; {cause}"),
+                None => work::add_timeout_flag_if_running(context, detail, "--rejoin-deadline"),
+            };
+            work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
+        }
+    }
+}
+
+/// Whether a hard fork must keep this node out of rotation until every node is verified. Otherwise
+/// clients could write to a release that is rolled back because another node fails to start it.
+fn waits_for_others(context: &StepContext, work: &Work) -> bool {
+    let applied = context.memory.applied.as_ref();
+    let has_unverified_peers = applied.is_none_or(|applied| applied.others_unverified);
+    work.intent.hard_fork && !work.is_rollback() && has_unverified_peers
+}
+
+/// Accepts the node's own health as evidence that it has rejoined.
+fn accept_own_health(context: &mut StepContext) -> Flow {
+    context.update_work(|work| work.rejoin = Some(Rejoin::SelfCheck));
+    context.next_part()
+}
+
+/// Makes the node ready and starts the `ready_settle` timer.
+fn return_to_rotation(context: &mut StepContext) -> Flow {
+    let now_ms = context.now.ms;
+    context.set_ready(true);
+    context.update_work(|work| {
+        work.part = RejoinPart::Settle.into();
+        work.since_ms = now_ms;
+        work.failure = None;
+    });
+    Flow::Continue
+}
+
+/// Handles the peers' `last_seen` times. While the database is down they become the baseline.
+/// In `Rejoining`, a later time shows that the node has rejoined.
+pub(super) fn handle_peer_responses(
+    context: &mut StepContext,
+    peers: BTreeMap<String, Option<u64>>,
+) {
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    work.failure = None;
+    if work.phase != Phase::At(Step::Rejoining) {
+        work.peer_baselines = Some(peers);
+        context.next_part();
+        return;
+    }
+    let baselines = work.peer_baselines.get_or_insert_default();
+    // There is no healthy peer to ask.
+    if peers.is_empty() {
+        work.rejoin = Some(Rejoin::SelfCheck);
+    }
+    for (peer, last_seen) in peers {
+        match (baselines.get(&peer), last_seen) {
+            // The peer has started to list this node.
+            (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
+            (Some(Some(baseline)), Some(last_seen)) if last_seen > *baseline => {
+                work.rejoin = Some(Rejoin::Peers);
+            }
+            (Some(_), _) => {}
+            // This peer was not reachable earlier, so its first response is the baseline.
+            (None, _) => {
+                baselines.insert(peer, last_seen);
+            }
+        }
+    }
+    if work.rejoin.is_some() {
+        context.memory.retry_at_ms = 0;
+    }
+}
+
+/// Waits until the database has been healthy for a full soak period, then runs the host checks.
+pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    if let Some(flow) = fail_if_unhealthy(context, work, probe) {
+        return flow;
+    }
+    let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+    let soak = if is_rollback {
+        Millis(0)
+    } else {
+        deadlines.soak
+    };
+    let healthy_since = context.memory.healthy_since_ms;
+    let healthy_ms = healthy_since.map(|since| context.elapsed(since.max(work.since_ms)));
+    if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
+        let soak_timeout = deadlines.soaking_max();
+        if context.elapsed(work.since_ms) >= soak_timeout.0 {
+            if let Some(flow) =
+                await_recent_probe(context, work, Step::Soaking, probe, soak_timeout)
+            {
+                return flow;
+            }
+            let detail = format!(
+                "the database did not stay healthy for a full soak period within {soak_timeout}"
+            );
+            return fail_health_check(context, Step::Soaking, probe, detail);
+        }
+        return Flow::Wait;
+    }
+    if probe.age_ms(context.now.ms) > HEALTH_AGE_MAX.0 {
+        // The probe is stale, so the host may have been suspended. Do not report success on old
+        // data.
+        context.request_probe();
+        return Flow::Wait;
+    }
+    // A rollback skips the host checks, so that a broken check cannot block it.
+    if is_rollback || SoakPart::from(work.part) == SoakPart::Done {
+        if !statements::conclude_soak(context, work) {
+            return Flow::Wait;
+        }
+        return work::succeed(context, work);
+    }
+    run_host_checks(context, work)
+}
+
+/// Runs the host checks and handles their failures.
+///
+/// A failing check gets the same grace period as an unhealthy database. A check that gives no
+/// result is retried indefinitely, and the node's update stays in progress. An outage of the
+/// check therefore neither rolls back a good release nor lets a bad one continue.
+fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
+    let Some(failure) = &work.failure else {
+        return context.run_for_work(Effect::Check {
+            hooks: work.hooks(),
+            timeout: CHECK_TIMEOUT,
+        });
+    };
+    // Derive how long the check has been failing from the number of retries.
+    let failing_ms =
+        u64::from(work.failed_attempts.saturating_sub(1)).saturating_mul(CHECK_RETRY_INTERVAL.0);
+    let grace = work.intent.deadlines.health_grace;
+    if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
+        return work::fail_with_effect_error(
+            context,
+            Step::Soaking,
+            Class::HealthGateFailed,
+            failure,
+        );
+    }
+    context.memory.retry_at_ms = context.now.ms.saturating_add(CHECK_RETRY_INTERVAL.0);
+    let check_failed = failure.kind == FailureKind::Permanent;
+    context.update_work(|work| {
+        work.failure = None;
+        // A missing result says nothing about the release, so it restarts the grace period.
+        work.failed_attempts = if check_failed {
+            work.failed_attempts
+        } else {
+            0
+        };
+    });
+    Flow::Continue
+}
+
+/// Whether any peer has provided a baseline.
+fn has_peer_baseline(work: &Work) -> bool {
+    work.peer_baselines
+        .as_ref()
+        .is_some_and(|baselines| !baselines.is_empty())
+}
+
+/// Whether any peer lists this node. With authentication enabled, Aegis lists no peers at all, and
+/// treating that as a failure would fail every update.
+fn is_listed_by_any_peer(baselines: Option<&BTreeMap<String, Option<u64>>>) -> bool {
+    baselines.is_some_and(|baselines| baselines.values().any(Option::is_some))
+}

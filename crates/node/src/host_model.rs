@@ -1,0 +1,244 @@
+//! The model of a host: its binaries, its database process and its drain, and what each `Effect`
+//! does to them. The dry run and every test without a real host use it, and add their own timing,
+//! faults, health and data.
+//!
+//! It describes the executor on a host with a single binary, the built-in supervisor, no peers and
+//! no data checks. `tests/host/model_contract.rs` compares the two.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_model::base::digest::Digest;
+
+use crate::host_machine::FailureKind::{LeaseExpired, Permanent, TimedOut, Transient};
+use crate::host_machine::{BinarySource, Effect, EffectOutput, Failure, Process};
+
+/// A database process. A plain `Digest` is a process that starts and exits instantly.
+pub trait ModelProcess {
+    fn digest(&self) -> Digest;
+
+    /// Whether the process was asked to stop and has not exited yet.
+    fn is_stopping(&self) -> bool;
+}
+
+impl ModelProcess for Digest {
+    fn digest(&self) -> Digest {
+        *self
+    }
+
+    fn is_stopping(&self) -> bool {
+        false
+    }
+}
+
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct HostModel<P = Digest> {
+    /// The binary at the install path.
+    pub installed: Digest,
+    /// The installed binary has no execute permission.
+    pub locked: bool,
+    /// The binary next to the install path, ready to be swapped in.
+    pub prepared: Option<Digest>,
+    /// The current daemon process has verified `prepared`.
+    pub verified: bool,
+    /// The downloaded releases.
+    pub staged: BTreeSet<Digest>,
+    /// The binaries that were saved for a rollback.
+    pub backups: BTreeSet<Digest>,
+    pub running: Option<P>,
+    /// The ID of the latest process. Processes are numbered from 1.
+    pub pid: u32,
+    /// The supervisor starts the database if it is down.
+    pub supervised: bool,
+    /// `Drain` has run and `Undrain` has not. Restarting the database does not change this.
+    pub drained: bool,
+}
+
+impl HostModel {
+    /// Creates a host whose database runs the installed binary.
+    pub fn started(installed: Digest) -> Self {
+        let mut host = Self::stopped(installed);
+        host.launch(installed);
+        host
+    }
+
+    /// Runs a whole effect. `now_ms` is the host's boot clock.
+    pub fn apply(&mut self, effect: &Effect, now_ms: u64) -> Result<EffectOutput, Failure> {
+        self.begin(effect, now_ms)?;
+        match effect {
+            Effect::Stop { .. } => self.running = None,
+            Effect::Start { .. } if self.can_launch() => {
+                self.launch(self.installed);
+            }
+            _ => {}
+        }
+        self.finish(effect)
+    }
+}
+
+impl<P: ModelProcess> HostModel<P> {
+    /// Creates a host whose database has not started yet.
+    pub fn stopped(installed: Digest) -> Self {
+        Self {
+            installed,
+            locked: false,
+            prepared: None,
+            verified: false,
+            staged: BTreeSet::new(),
+            backups: BTreeSet::new(),
+            running: None,
+            pid: 0,
+            supervised: true,
+            drained: false,
+        }
+    }
+
+    /// Applies an effect to everything except the process. After a `Stop`, the caller ends the
+    /// process. After a `Start`, it launches one if `can_launch`. `finish` then gives the result.
+    pub fn begin(&mut self, effect: &Effect, now_ms: u64) -> Result<(), Failure> {
+        match *effect {
+            // Both kinds of staging prepare the binary early, to shorten the drain.
+            Effect::Stage { ref target, .. } => {
+                self.staged.insert(target.digest);
+                self.prepare(target.digest, BinarySource::Staged)?;
+            }
+            Effect::CheckBackup { digest, .. } => {
+                if !self.backups.contains(&digest) {
+                    return Err(Failure::new(Permanent, "the previous binary is missing"));
+                }
+                self.prepare(digest, BinarySource::Backup)?;
+            }
+            Effect::Drain { .. } => self.drained = true,
+            Effect::Undrain => self.drained = false,
+            Effect::BackUp { digest, .. } => self.back_up(digest)?,
+            Effect::Prepare { digest, from, .. } => self.prepare(digest, from)?,
+            Effect::RemovePrepared => (self.prepared, self.verified) = (None, false),
+            Effect::Swap {
+                digest,
+                not_after_ms,
+                locked,
+            } => {
+                let is_expired = not_after_ms.is_some_and(|limit| now_ms > limit);
+                self.swap(digest, is_expired, locked)?;
+            }
+            Effect::Stop { .. } => self.supervised = false,
+            Effect::Start { digest, .. } => {
+                (self.locked, self.supervised) = (false, true);
+                if self.running.is_none() && self.installed != digest {
+                    return Err(Failure::new(Permanent, "another binary is installed"));
+                }
+            }
+            Effect::WaitDrained { .. }
+            | Effect::Flush { .. }
+            | Effect::Data(_)
+            | Effect::AskPeers { .. }
+            | Effect::Check { .. } => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the result of an effect for which `begin` has succeeded.
+    pub fn finish(&self, effect: &Effect) -> Result<EffectOutput, Failure> {
+        match *effect {
+            Effect::Start { digest, .. } => match self.running.as_ref().zip(self.identity()) {
+                None => Err(Failure::new(Transient, "the process exited immediately")),
+                Some((running, _)) if running.is_stopping() => {
+                    Err(Failure::new(TimedOut, "the database is still stopping"))
+                }
+                Some((running, _)) if running.digest() != digest => {
+                    Err(Failure::new(Permanent, "another binary is running"))
+                }
+                Some((_, process)) => Ok(EffectOutput::Started { process, digest }),
+            },
+            Effect::AskPeers { .. } => Ok(EffectOutput::Peers(BTreeMap::new())),
+            _ => Ok(EffectOutput::Nothing),
+        }
+    }
+
+    pub fn can_launch(&self) -> bool {
+        self.running.is_none() && !self.locked
+    }
+
+    /// Records a new process of the installed binary.
+    pub fn launch(&mut self, process: P) -> &mut P {
+        self.pid += 1;
+        self.supervised = true;
+        self.running.insert(process)
+    }
+
+    /// Discards what the executor keeps in memory.
+    pub fn restart_daemon(&mut self) {
+        self.verified = false;
+    }
+
+    /// Returns the process as a health probe reports it.
+    pub fn identity(&self) -> Option<Process> {
+        self.running.is_some().then_some(Process {
+            pid: self.pid,
+            start_time: u64::from(self.pid),
+            supervised: true,
+        })
+    }
+
+    pub fn running_digest(&self) -> Option<Digest> {
+        self.running.as_ref().map(P::digest)
+    }
+
+    /// The current binary is saved even if it is not the requested one.
+    fn back_up(&mut self, digest: Digest) -> Result<(), Failure> {
+        if !self.backups.contains(&digest) {
+            let current = self.running_digest().unwrap_or(self.installed);
+            self.backups.insert(current);
+            if current != digest {
+                return Err(Failure::new(Permanent, "the binary to save was replaced"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A copy that fails has already removed the file that was prepared before.
+    fn prepare(&mut self, digest: Digest, from: BinarySource) -> Result<(), Failure> {
+        if self.prepared != Some(digest) {
+            self.verified = false;
+            let source = match from {
+                // The executor falls back from either directory to the other.
+                BinarySource::Staged | BinarySource::Backup => self
+                    .staged
+                    .get(&digest)
+                    .or(self.backups.get(&digest))
+                    .copied(),
+                BinarySource::Running if self.running.is_none() => {
+                    return Err(Failure::new(Transient, "the database is not running"));
+                }
+                BinarySource::Running => self.running_digest(),
+            };
+            self.prepared = None;
+            let source = source.ok_or_else(|| Failure::new(Transient, "the binary is missing"))?;
+            if source != digest {
+                return Err(Failure::new(Permanent, "the copy has another digest"));
+            }
+        }
+        (self.prepared, self.verified) = (Some(digest), true);
+        Ok(())
+    }
+
+    /// A verified file is renamed even if the same binary is already installed.
+    fn swap(&mut self, digest: Digest, is_expired: bool, locked: bool) -> Result<(), Failure> {
+        let is_prepared = self.prepared == Some(digest);
+        if self.installed == digest && !(is_prepared && self.verified) {
+            return Ok(());
+        }
+        self.verified = is_prepared;
+        if !is_prepared {
+            let detail = "the binary is not staged next to the install path";
+            return Err(Failure::new(Transient, detail));
+        }
+        if is_expired {
+            let detail = "the restart permit expired before the binary was replaced";
+            return Err(Failure::new(LeaseExpired, detail));
+        }
+        (self.installed, self.locked) = (digest, locked);
+        (self.prepared, self.verified) = (None, false);
+        Ok(())
+    }
+}
