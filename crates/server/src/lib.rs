@@ -2,7 +2,7 @@
 //!
 //! - `config`: the configuration file.
 //! - `daemon`: opens the Raft store and starts everything else.
-//! - `control`: connects the core crate's state machines to Raft and to the other members.
+//! - `control`: connects the `cluster` crate's state machines to Raft and to the other members.
 //! - `http`, `metrics` and `dashboard`: the HTTP API, the metrics endpoint and the web page.
 //! - `migration`: converts data that an earlier release stored.
 

@@ -33,7 +33,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R18: `status` does not show that clients are shut out.
     patch(
         "fence-unexplained",
-        "crates/node/src/data/decision/fence/end.rs",
+        "crates/model/src/fleet/view.rs",
         "let remarks = &mut sample.remarks;",
         "if PLANTED { return; } let remarks = &mut sample.remarks;",
     ),

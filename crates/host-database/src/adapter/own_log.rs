@@ -1,7 +1,7 @@
 //! Keeps old data directories away from a database that has its own replication log.
 //!
 //! A restored member would lack entries that it has acknowledged, and forget its votes. Requests for
-//! a restore are refused here. A rollback keeps the current files, because the core cancels its restores
+//! a restore are refused here. A rollback keeps the current files, because the data procedure cancels its restores
 //! (see `DataHost::allows_restore`).
 
 use aegis_updates_node::host_machine::{Failure, FailureKind};

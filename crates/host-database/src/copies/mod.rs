@@ -2,7 +2,7 @@
 //!
 //! `data_dir` reads the live data and `restore` writes it, both with the rights of the database's
 //! user. `store` keeps the copies out of that user's reach, in a directory that `placement` chooses.
-//! The core's `data` module decides which copies are made, restored and deleted.
+//! The `node` crate's `data` module decides which copies are made, restored and deleted.
 
 mod data_dir;
 mod own_files;

@@ -2,7 +2,7 @@
 //! at a time on this host.
 //!
 //! Every action is safe to repeat, so a restarted daemon can run the one that was in progress
-//! again. The host state machine, `host_machine` in the `core` crate, decides which action comes
+//! again. The host state machine, `host_machine` in the `node` crate, decides which action comes
 //! next and what each outcome means.
 //!
 //! This file defines `Executor`, dispatches the actions and triggers the periodic housekeeping. The

@@ -3,7 +3,7 @@
 //! Only `Restore` discards live files, and only `Delete` discards a complete copy. The daemon decides
 //! on both, and stops the database before a restore. A restore fails before its first change if the
 //! copy is missing. It never changes the copy, so it can be repeated after a crash. It saves
-//! nothing itself: the core's `data::procedure` runs `Save` first, to keep the files that it replaces.
+//! nothing itself: the `node` crate's `data::procedure` runs `Save` first, to keep the files that it replaces.
 //!
 //! There is one exception. If a release with stored format 2 was interrupted in a restore, the first job
 //! that calls `Location::store`, even `List`, moves the remaining files into the data directory.
@@ -235,7 +235,7 @@ impl FileJob {
 /// | `other-files` | Those that no model claims | Yes | No |
 /// | `./ENTRY` | Those of the entry that are in `Scope` | No | With `./timeseries` |
 ///
-/// An operator selects `other-files`, which also holds the models that claim no files. The core's rule
+/// An operator selects `other-files`, which also holds the models that claim no files. The `node` crate's rule
 /// selects `./ENTRY`, and so restores only what it has judged. It judges the cold tier because no count
 /// covers it. That tier still returns with its model, because Aegis moves points between the two.
 fn selector(adapter: &Adapter, models: Option<&BTreeSet<String>>) -> impl Fn(&Path) -> bool {

@@ -1,5 +1,5 @@
 //! Lists and measures the files in Aegis's data directory that no model explains, and observes which
-//! of them a trial's binary opens. The core's data decision judges them. All functions block.
+//! of them a trial's binary opens. The `node` crate's data decision judges them. All functions block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};

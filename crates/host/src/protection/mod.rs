@@ -1,7 +1,7 @@
 //! The host's side of the data checks, which protect the database's data during a restart. See
 //! `docs/data-safety.md`.
 //!
-//! The core's `data::procedure` makes every decision. `session` gives it the facts and operations of
+//! The `node` crate's `data::procedure` makes every decision. `session` gives it the facts and operations of
 //! this host, and `state` persists its records. `replay` shuts clients out and delivers the writes
 //! that peers replicated meanwhile, `standby` protects such writes for the rest of the plan, and `peers`
 //! observes the other databases. `preview` and `catalog` serve an operator's requests. `counting`

@@ -1,6 +1,6 @@
-//! Implements the core's `DataHost` on this machine, for one step of the data checks.
+//! Implements the `node` crate's `DataHost` on this machine, for one step of the data checks.
 //!
-//! The core decides, and a session carries that out. It holds a lock, so steps never overlap.
+//! The data procedure decides, and a session carries that out. It holds a lock, so steps never overlap.
 //!
 //! | Operation | Changes | Safeguard |
 //! |---|---|---|
@@ -8,9 +8,9 @@
 //! | `save`, `convert` | Add a copy | The live files are only read |
 //! | `trial` | A scratch copy | The binaries run in a sandbox |
 //! | `restore` | The live files | The start lock is taken first |
-//! | `delete` | Removes a copy | The core names the copy |
+//! | `delete` | Removes a copy | The data procedure names the copy |
 //!
-//! `restore` and `delete` destroy files, and do exactly what they are asked. The core calls `restore`
+//! `restore` and `delete` destroy files, and do exactly what they are asked. The data procedure calls `restore`
 //! only while the database is stopped, after it has saved the files or found that a copy covers them.
 
 use std::collections::BTreeSet;

@@ -1,4 +1,4 @@
-//! The host's side of a binary that several nodes share. The core's `shared_binary` decides what the
+//! The host's side of a binary that several nodes share. The `node` crate's `shared_binary` decides what the
 //! file holds, and the executor's acts on that.
 //!
 //! The daemons of one file can belong to different clusters or lack a quorum, so they do not use the

@@ -1,4 +1,4 @@
-//! Finds the file that the supervisor starts. The core's `automatic_start` makes the choice.
+//! Finds the file that the supervisor starts. The `node` crate's `automatic_start` makes the choice.
 
 use std::path::PathBuf;
 

@@ -5,7 +5,7 @@
 //! independent `builders`, or proof of a trusted execution environment (`enclave`). Releases that
 //! failed or were revoked go into `quarantine`.
 //!
-//! Each host verifies the repository's signatures itself, in the host crate's `trust` module.
+//! Each host verifies the repository's signatures itself, in the `host-release` crate's `trust` module.
 
 pub mod attestation_policy;
 pub mod builders;

@@ -1,7 +1,7 @@
 //! The listener: a process that stores the writes that peers replicate while the database is down,
 //! and replays them in order. It runs from the node's restart to the end of the plan.
 //!
-//! The core's `fence::next_mode` chooses its mode. The main loop gathers the facts, `state` puts the
+//! The `node` crate's `fence::next_mode` chooses its mode. The main loop gathers the facts, `state` puts the
 //! mode into effect, and `control` has the files through which the daemon gives its order.
 //!
 //! The listener never touches the database's files. A stored write is acknowledged only once it is on

@@ -61,6 +61,7 @@ impl Staged {
             } = &attempt.next.source
         {
             baseline.clone_from(baseline_before_attempt);
+            // PM2 already has that attempt's edit, so a retry finds none. Messages must still name it.
             if self.next.description.is_none() {
                 self.next.description = attempt.next.description.clone();
             }

@@ -37,6 +37,7 @@ impl Session<'_> {
     ) -> Result<Vec<String>, Refusal> {
         let previous = self.state.settings.clone();
         let of_this_plan = previous.as_ref().filter(|it| it.plan == intent.plan);
+        // A rehearsal always reads the settings again. Only the run before the stop can reuse them.
         let rehearsed = of_this_plan.filter(|_| !self.is_rehearsal);
         let conditions = Conditions {
             allows_drift: match &intent.goal {
@@ -54,7 +55,7 @@ impl Session<'_> {
             return Ok(Vec::new());
         };
         if let Some(rehearsed) = rehearsed
-            && self.can_give_pm2(rehearsed, &running).await?
+            && self.pm2_can_apply(rehearsed, &running).await?
         {
             return Ok(Vec::new());
         }
@@ -101,7 +102,7 @@ impl Session<'_> {
     /// Whether PM2 can get exactly the rehearsed edit, even if its ecosystem file has changed again.
     ///
     /// A retry reads the file again, because the operator may have corrected it.
-    async fn can_give_pm2(&self, rehearsed: &Staged, running: &Launch) -> Result<bool, Refusal> {
+    async fn pm2_can_apply(&self, rehearsed: &Staged, running: &Launch) -> Result<bool, Refusal> {
         if rehearsed.was_tried || !rehearsed.is_ecosystem() {
             return Ok(false);
         }
@@ -132,12 +133,12 @@ impl Conditions {
     /// Whether an edit of the port or the data directory is refused.
     ///
     /// Under the built-in supervisor, only a plan can apply new settings. `--skip-rehearsal` therefore
-    /// waives the check there, or such a node could never move.
+    /// waives the check there, or such a node could never change either.
     fn must_check(self, next: &NextStart) -> bool {
         next.source != Source::Configuration || !self.skips_rehearsal
     }
 
-    /// Another database's edit is rehearsed only if it is in the daemon's own configuration.
+    /// For a database other than Aegis, an edit is rehearsed only if it is in the daemon's own configuration.
     fn can_rehearse(self, next: &NextStart) -> bool {
         self.is_aegis || next.source == Source::Configuration
     }
@@ -154,11 +155,12 @@ impl Protector {
         let Some(launch) = run_blocking(move || read()).await else {
             return Ok(NextStart::declared(&*self.process, &self.helper, running).await?);
         };
-        // A database other than Aegis may overwrite its arguments, so only the supervisor can tell.
+        // Aegis's arguments can always be compared with the configured ones. Another database may overwrite
+        // its own while it runs, so they are compared only if the supervisor reports a change.
         let status = self.process.manager_status().await;
-        let is_changed =
+        let must_compare =
             status.pending_changes.or(status.drift).is_some() || self.adapter.as_aegis().is_ok();
-        let next = NextStart::configured(running, launch, is_changed);
+        let next = NextStart::configured(running, launch, must_compare);
         Ok((next, Vec::new()))
     }
 

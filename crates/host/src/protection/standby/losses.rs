@@ -1,4 +1,4 @@
-//! Collects the possible losses of replicated writes. `data::replication` in the core decides what
+//! Collects the possible losses of replicated writes. `data::replication` in the `node` crate decides what
 //! counts as one. Nothing here touches the database or the stored writes.
 //!
 //! | Event | Effect on the record | Saved by |

@@ -1,5 +1,5 @@
 //! Withdraws the possible loss of an outage that turns out to be no gap in a plan's protection.
-//! `data::outage` in the core decides.
+//! `data::outage` in the `node` crate decides.
 
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::proc;
