@@ -335,6 +335,12 @@ async fn leader_survives_a_follower_that_lost_unreported_entries() {
     let backup = copy_of(&cluster.store_dir(3));
     put_via_leader(&[&first], "admin", "revoked").await;
     assert_converged(&[&first, &second, &third]).await;
+    // A follower can apply an entry before its acknowledgement reaches the leader.
+    eventually("the leader has the acknowledgement of member 3", || {
+        let view = first.member.view();
+        view.replication[&3].matched == view.last_log
+    })
+    .await;
     third.member.shutdown().await;
     faults.set(None);
     let third = restore_and_start(&mut cluster, 3, &backup).await;
