@@ -10,7 +10,7 @@ pub enum Choice {
     Installed,
     /// The saved copy of this binary. Without one, the start is held.
     Saved(Digest),
-    Hold,
+    Wait,
 }
 
 /// `allowed` comes from `Ledger::startable_binaries`. `last_started` is the supervisor's own record,
@@ -28,7 +28,7 @@ pub fn choose(
     let opener = last_started.or(allowed.first().copied());
     opener
         .filter(|_| !is_locked)
-        .map_or(Choice::Hold, Choice::Saved)
+        .map_or(Choice::Wait, Choice::Saved)
 }
 
 #[cfg(test)]
@@ -37,7 +37,7 @@ mod tests {
 
     #[test]
     fn fallback_is_the_binary_that_opened_the_data() {
-        use Choice::{Hold, Installed, Saved};
+        use Choice::{Installed, Saved, Wait};
         let [old, new, other] = [1, 2, 3].map(|it| Digest::of(&[it]));
         for (case, installed, is_locked, allowed, last, expected) in [
             (
@@ -73,7 +73,7 @@ mod tests {
                 Saved(new),
             ),
             ("adopted", Some(other), false, vec![old], None, Saved(old)),
-            ("restoring", Some(old), true, vec![new], Some(new), Hold),
+            ("restoring", Some(old), true, vec![new], Some(new), Wait),
         ] {
             assert_eq!(
                 choose(installed, is_locked, &allowed, last),

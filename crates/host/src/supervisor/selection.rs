@@ -44,7 +44,7 @@ pub(super) fn select(
     let installed = hashed.as_ref().ok().copied();
     let choice = match allowed {
         _ if installed.is_some() && installed == expected => Choice::Installed,
-        _ if is_requested => Choice::Hold,
+        _ if is_requested => Choice::Wait,
         // No daemon has seen a healthy database yet.
         None => Choice::Installed,
         Some(allowed) => choose(

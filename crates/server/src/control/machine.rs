@@ -58,13 +58,13 @@ pub struct PublishedState {
     recent: Mutex<JournalBuffer>,
     /// This member's digest of the operator-managed state, as of the latest state snapshot's write
     /// fence.
-    snapshot_digest: watch::Sender<Option<SnapshotDigest>>,
+    snapshot_digest: watch::Sender<Option<StateSnapshotDigest>>,
     /// The state as of that write fence.
     captured: Mutex<Option<CapturedState>>,
 }
 
 /// A state snapshot's ID, and the digest that this member computed for it.
-pub type SnapshotDigest = (SnapshotId, Digest);
+pub type StateSnapshotDigest = (SnapshotId, Digest);
 
 /// The index of the last applied entry, and when it was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,7 +113,7 @@ impl PublishedState {
         self.index.subscribe()
     }
 
-    pub fn watch_snapshot_digest(&self) -> watch::Receiver<Option<SnapshotDigest>> {
+    pub fn watch_snapshot_digest(&self) -> watch::Receiver<Option<StateSnapshotDigest>> {
         self.snapshot_digest.subscribe()
     }
 

@@ -20,7 +20,7 @@ use crate::trace::{FactEntry, Trace, TraceEvent};
 const FENCE_DURATION_MAX_MS: u64 = WRITE_BLOCK_MAX.0 + RUN_STEP_MAX.0;
 
 /// One period in which the write fence was up.
-struct Fence<'a> {
+struct WriteFence<'a> {
     snapshot: SnapshotId,
     /// The log index at which the fence was raised.
     index: u64,
@@ -30,13 +30,13 @@ struct Fence<'a> {
     end: Option<&'a FactEntry>,
 }
 
-impl Fence<'_> {
+impl WriteFence<'_> {
     fn duration_ms(&self) -> Option<u64> {
         Some(self.end?.run_ms.saturating_sub(self.start?.run_ms))
     }
 }
 
-fn fences(trace: &Trace) -> impl Iterator<Item = Fence<'_>> {
+fn fences(trace: &Trace) -> impl Iterator<Item = WriteFence<'_>> {
     trace.events.iter().filter_map(|event| {
         let TraceEvent::Fence { snapshot, index } = *event else {
             return None;
@@ -44,7 +44,7 @@ fn fences(trace: &Trace) -> impl Iterator<Item = Fence<'_>> {
         let lifts_fence = |entry: &&FactEntry| {
             matches!(entry.fact, Fact::SnapshotCompleted { snapshot: fact_snapshot, .. } | Fact::SnapshotAborted { snapshot: fact_snapshot, .. } if fact_snapshot == snapshot)
         };
-        Some(Fence {
+        Some(WriteFence {
             snapshot,
             index,
             start: trace.all_facts().filter(|entry| entry.index <= index).last(),
@@ -79,7 +79,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
 
 /// Checks that the fence was lifted in time, that no fenced write took effect while it was up, and
 /// that no node held a slot when it was raised.
-fn check_fence(trace: &Trace, fence: &Fence<'_>) -> Vec<String> {
+fn check_fence(trace: &Trace, fence: &WriteFence<'_>) -> Vec<String> {
     let (snapshot, mut violations) = (fence.snapshot, Vec::new());
     match fence.duration_ms() {
         None => violations.push(format!("the fence of {snapshot} was never lifted")),

@@ -187,7 +187,7 @@ impl Control {
 
     pub(super) fn order(&self) -> Order {
         match self.is_released() {
-            false => Order::Hold(self.terms()),
+            false => Order::Restart(self.terms()),
             true if self.directory.join("standby").exists() => Order::Stay,
             true => Order::Leave,
         }

@@ -13,11 +13,11 @@
 //! | The queue or the disk is full | The peer receives an error | `dropped` |
 //! | The database rejects a write, or does not respond | It is set aside, and never sent twice | `rejected`, `in_doubt` |
 //! | The queue does not shrink | New writes overtake it | `reordered` |
-//! | The database crashed outside a hold, and is still down long after the dismissal | The queue is set aside for an operator | `interrupted` |
+//! | The database crashed outside a restart, and is still down long after the dismissal | The queue is set aside for an operator | `interrupted` |
 
 mod clients;
 mod control;
-mod hold;
+mod fence_raiser;
 mod lease;
 mod peers;
 mod queue;
@@ -47,7 +47,7 @@ use tokio_util::task::TaskTracker;
 
 use self::control::Flag;
 pub use self::control::{Control, fence_marker};
-use self::hold::FenceRaiser;
+use self::fence_raiser::FenceRaiser;
 use self::lease::Lease;
 use self::queue::Queue;
 use self::rules::Rules;
@@ -197,16 +197,16 @@ async fn listen(settings: Settings, control: &Control, connections: TaskTracker)
 impl Listener {
     /// The main loop. Returns once the mode is `Off`.
     async fn follow_daemon(&self) -> Result<()> {
-        let mut hold: Option<FenceRaiser> = None;
+        let mut raiser: Option<FenceRaiser> = None;
         let (mut wanted_at, mut progressed_at) = (Instant::now(), Instant::now());
         loop {
             let mode = self.state.lock().await.rules.mode();
             let may_replay = mode != Mode::Standby && self.lease.is_released();
-            // The release is read again, because a new hold may have begun during the probe.
+            // The release is read again, because a new restart may have begun during the probe.
             let mut is_up = may_replay && self.is_database_up().await && self.lease.is_released();
             if is_up {
-                if let Some(hold) = hold.take() {
-                    hold.end().await?;
+                if let Some(raiser) = raiser.take() {
+                    raiser.end().await?;
                 }
                 is_up = self.replay(&mut progressed_at).await?;
             }
@@ -220,17 +220,19 @@ impl Listener {
             }
             let mut state = self.state.lock().await;
             let order = self.lease.order();
-            if matches!(order, Order::Hold(_)) && hold.is_none() {
-                hold = Some(FenceRaiser::new(self));
-                // A stalled replay may have let writes pass, but none may during a hold.
+            if matches!(order, Order::Restart(_)) && raiser.is_none() {
+                raiser = Some(FenceRaiser::new(self));
+                // A stalled replay may have let writes pass, but none may during a restart.
                 state.is_overtaking = false;
             }
-            if hold.is_some() || order != Order::Leave {
+            if raiser.is_some() || order != Order::Leave {
                 wanted_at = Instant::now();
             }
             let facts = Facts {
                 can_fence: self.upstream.is_fenced(),
-                have_requests_ended: hold.as_ref().is_some_and(FenceRaiser::have_requests_ended),
+                have_requests_ended: raiser
+                    .as_ref()
+                    .is_some_and(FenceRaiser::have_requests_ended),
                 has_writes: state.has_writes(),
                 is_database_up: is_up,
                 stalled_ms: progressed_at.elapsed().as_millis() as u64,
@@ -241,8 +243,8 @@ impl Listener {
                 state.enter(next, &self.lease).await?;
             }
             drop(state);
-            if let Some(hold) = &mut hold {
-                hold.advance(next, &order).await?;
+            if let Some(raiser) = &mut raiser {
+                raiser.advance(next, &order).await?;
             }
             match next {
                 Mode::Off => return Ok(()),

@@ -49,7 +49,7 @@ impl Data {
     /// Runs the listener until its mode is stable, and starts it again if it was killed.
     pub fn maintain_fence(&mut self) {
         let listener = &mut self.listener;
-        let order = listener.terms.clone().map_or(Order::Stay, Order::Hold);
+        let order = listener.terms.clone().map_or(Order::Stay, Order::Restart);
         let facts = Facts {
             can_fence: !listener.is_blocked(),
             have_requests_ended: true,

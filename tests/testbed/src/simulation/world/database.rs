@@ -89,7 +89,7 @@ impl World {
                 self.start_database(id);
                 self.member_mut(id).host.model.installed = installed;
             }
-            Choice::Saved(_) | Choice::Hold => {}
+            Choice::Saved(_) | Choice::Wait => {}
         }
     }
 

@@ -33,14 +33,14 @@ impl Mode {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
     /// A restart is in progress, so nothing may be replayed.
-    Hold(Terms),
+    Restart(Terms),
     /// Replay, and then stand by for a crash.
     Stay,
     /// Replay, and then exit. An expired lease means the same.
     Leave,
 }
 
-/// Who is kept from the database during a hold.
+/// Who is kept from the database during a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Terms {
     #[default]
@@ -71,12 +71,12 @@ pub struct Facts {
 pub const fn next_mode(mode: Mode, order: &Order, facts: Facts) -> Mode {
     match (mode, order) {
         (Mode::Off, _) => Mode::Off,
-        (_, Order::Hold(Terms::Nobody)) => Mode::Aside,
-        (_, Order::Hold(Terms::Peers)) => Mode::Diverting,
-        (_, Order::Hold(_)) if !facts.can_fence => Mode::Diverting,
-        (Mode::Closing, Order::Hold(_)) if facts.have_requests_ended => Mode::Fenced,
-        (Mode::Fenced, Order::Hold(_)) => Mode::Fenced,
-        (_, Order::Hold(_)) => Mode::Closing,
+        (_, Order::Restart(Terms::Nobody)) => Mode::Aside,
+        (_, Order::Restart(Terms::Peers)) => Mode::Diverting,
+        (_, Order::Restart(_)) if !facts.can_fence => Mode::Diverting,
+        (Mode::Closing, Order::Restart(_)) if facts.have_requests_ended => Mode::Fenced,
+        (Mode::Fenced, Order::Restart(_)) => Mode::Fenced,
+        (_, Order::Restart(_)) => Mode::Closing,
         (Mode::Standby, _) if facts.has_writes => Mode::Diverting,
         (Mode::Standby, Order::Stay) => Mode::Standby,
         (Mode::Standby, Order::Leave) => Mode::Off,
@@ -101,11 +101,11 @@ mod tests {
     #[test]
     fn mode_follows_the_order_and_the_facts() {
         for (mode, order, conditions, expected) in [
-            (Standby, Hold(Everyone), "", Closing),
-            (Standby, Hold(Everyone), "blocked", Diverting),
-            (Closing, Hold(Everyone), "", Closing),
-            (Closing, Hold(Everyone), "ended", Fenced),
-            (Fenced, Hold(Everyone), "up", Fenced),
+            (Standby, Restart(Everyone), "", Closing),
+            (Standby, Restart(Everyone), "blocked", Diverting),
+            (Closing, Restart(Everyone), "", Closing),
+            (Closing, Restart(Everyone), "ended", Fenced),
+            (Fenced, Restart(Everyone), "up", Fenced),
             (Fenced, Stay, "up writes", Fenced),
             (Fenced, Stay, "up", Standby),
             (Fenced, Leave, "dismissed", Fenced),
@@ -114,14 +114,14 @@ mod tests {
             (Standby, Leave, "", Off),
             (Diverting, Leave, "writes", Diverting),
             (Diverting, Leave, "writes dismissed", Off),
-            (Fenced, Hold(Everyone), "blocked", Diverting),
-            (Fenced, Hold(Everyone), "stalled", Fenced),
+            (Fenced, Restart(Everyone), "blocked", Diverting),
+            (Fenced, Restart(Everyone), "stalled", Fenced),
             (Fenced, Leave, "blocked", Diverting),
             (Fenced, Stay, "stalled writes", Diverting),
-            (Fenced, Hold(Nobody), "writes", Aside),
-            (Aside, Hold(Peers), "", Diverting),
+            (Fenced, Restart(Nobody), "writes", Aside),
+            (Aside, Restart(Peers), "", Diverting),
             (Aside, Leave, "", Diverting),
-            (Off, Hold(Everyone), "", Off),
+            (Off, Restart(Everyone), "", Off),
         ] {
             let has = |word| conditions.contains(word);
             let facts = Facts {

@@ -1,4 +1,4 @@
-//! Raises the fence of one hold, and shows it to the daemon.
+//! Raises the fence of one restart, and shows it to the daemon.
 
 use aegis_updates_node::data::fence::{Mode, Order, Terms};
 use anyhow::Result;
@@ -47,7 +47,7 @@ impl<'a> FenceRaiser<'a> {
     /// Does the work that is due in `mode`.
     pub async fn advance(&mut self, mode: Mode, order: &Order) -> Result<()> {
         let terms = match order {
-            Order::Hold(terms) => Some(terms),
+            Order::Restart(terms) => Some(terms),
             Order::Stay | Order::Leave => None,
         };
         let control = &self.listener.control;
