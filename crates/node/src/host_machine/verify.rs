@@ -41,8 +41,8 @@ const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
 const CHECK_TIMEOUT: Millis = Millis(10_000);
 
 impl Work {
-    /// Returns by how much the comparison starts ahead of the last but one health probe. Only its slow
-    /// parts run in that time, so it cannot end before that probe would.
+    /// Returns by how much the comparison starts ahead of the last but one health probe. Only its survey
+    /// of the files runs in that time, so it counts nothing before that probe would.
     ///
     /// A release gets one such attempt. A rollback needs none, because its probes follow each other closely.
     pub fn comparison_lead(&self) -> Option<Millis> {

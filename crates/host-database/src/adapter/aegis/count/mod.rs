@@ -42,19 +42,17 @@ pub struct Context {
     pub known: KnownItems,
     /// The graph's counts, if it is known to be unchanged. Counting it means downloading it.
     pub graph: Option<Items>,
-    /// Until then, only the slow parts run: the survey, and the download of a large graph.
+    /// Until then, only the survey runs. A response describes the moment of its request, however long it takes.
     pub not_before: Option<Instant>,
     pub unix_ms: u64,
 }
 
 impl Context {
-    /// Waits until `not_before`, and returns whether that was still ahead.
-    pub(crate) async fn wait_if_early(&self) -> bool {
-        let Some(moment) = self.not_before.filter(|it| Instant::now() < *it) else {
-            return false;
-        };
-        sleep_until(moment).await;
-        true
+    /// Waits until `not_before`.
+    pub(crate) async fn wait_if_early(&self) {
+        if let Some(moment) = self.not_before {
+            sleep_until(moment).await;
+        }
     }
 }
 
@@ -117,11 +115,8 @@ impl Aegis {
             if let Some(items) = &context.graph {
                 return Ok(items.clone());
             }
-            let counted = self.count_listed(GRAPH, GRAPH.name).await;
-            if context.wait_if_early().await {
-                return self.count_listed(GRAPH, GRAPH.name).await;
-            }
-            counted
+            context.wait_if_early().await;
+            self.count_listed(GRAPH, GRAPH.name).await
         };
         let vault = async {
             context.wait_if_early().await;

@@ -89,6 +89,30 @@ async fn key_with_a_ttl_shows_that_its_compressed_file_was_read() {
     assert_eq!((expiring.count, expiring.last_expiry_unix_ms), (1, 61_500));
 }
 
+/// Aegis copies the graph when the request arrives, so an early request would miss a later loss.
+#[tokio::test]
+async fn graph_is_not_requested_early() {
+    let moment = Instant::now() + Duration::from_millis(300);
+    let graph = async move || {
+        let nodes = Vec::from_iter((Instant::now() < moment).then(|| json!({ "id": "lost" })));
+        sleep_until(moment + Duration::from_millis(50)).await;
+        Json(json!({ "nodes": nodes, "edges": [] }))
+    };
+    let aegis = serve(vec![
+        ("documents/collections", fixed(json!([]))),
+        ("graph/data", get(graph)),
+    ]);
+    let context = Context {
+        server: Server::Trial,
+        known: KnownItems::default(),
+        graph: None,
+        not_before: Some(moment),
+        unix_ms: 0,
+    };
+    let counted = aegis.await.count(&context, async { Ok(None) }).await;
+    assert_eq!(counted.unwrap().0.total("graph"), Some(0));
+}
+
 #[tokio::test]
 async fn pages_list_each_record_once() {
     #[derive(Deserialize)]
