@@ -15,6 +15,8 @@ use tokio::time::Instant;
 
 const COPY_SAMPLE_BYTES: u64 = 32 << 20;
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);
+/// With fewer writes, one stall could become the median of half the sample.
+const IMPORT_SAMPLE_MIN: usize = 8;
 
 /// Asks a trial to time the restart of one of its binaries.
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -62,22 +64,26 @@ fn time_write(directory: &Path) -> io::Result<Duration> {
 /// Returns the time to export and import a vault of this size. It writes placeholder secrets, so
 /// `aegis` must be a trial's process that has already been counted.
 ///
-/// A failed request only ends the sample. The restart itself judges a binary that refuses the import.
+/// A write that times out counts with its time. A refused write only ends the sample, because the
+/// restart itself judges a binary that refuses the import.
 pub(super) async fn time_secrets(aegis: &Aegis, vault: VaultSize) -> Duration {
     let mut writes = Vec::new();
     // A binary that has kept the secrets needs no import.
-    if aegis.has_secrets().await == Ok(false) {
+    if aegis.has_secrets().await != Ok(true) {
         let endpoint = aegis.batch_endpoint();
         let value = "x".repeat(vault.mean_bytes);
         let began = Instant::now();
-        while began.elapsed() < IMPORT_SAMPLE_TIME && (writes.len() as u64) < vault.secrets {
-            let name = format!("rehearsal-{}", writes.len());
-            let sent = Instant::now();
-            let written = aegis.write_secret(&endpoint, &name, &value).await;
-            writes.push(sent.elapsed());
-            if written.is_err() {
+        for index in 0..vault.secrets {
+            if writes.len() >= IMPORT_SAMPLE_MIN && began.elapsed() >= IMPORT_SAMPLE_TIME {
                 break;
             }
+            let name = format!("rehearsal-{index}");
+            let sent = Instant::now();
+            let written = aegis.write_secret(&endpoint, &name, &value).await;
+            if written.is_err_and(|why| !why.is_interruption()) {
+                break;
+            }
+            writes.push(sent.elapsed());
         }
     }
     let names = aegis.list_secrets().await.unwrap_or_default();

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use aegis_updates_host_database::adapter::aegis::Aegis;
 use aegis_updates_host_database::adapter::aegis::count::models::USERS;
 use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
 use aegis_updates_model::data::reading::Reading;
@@ -18,6 +19,8 @@ use crate::helper::timing::{Timing, VaultSize};
 
 /// This many secrets are read to find their mean size. Reading all would flood the vault's audit log.
 const SIZE_SAMPLE: usize = 64;
+/// The size that is assumed if they cannot be read.
+const USUAL_SECRET_BYTES: usize = 64;
 /// The import of fewer secrets is too short to time.
 const TIMED_SECRETS_MIN: u64 = 16;
 
@@ -79,15 +82,11 @@ impl Session<'_> {
         if !self.protector.carries_secrets || secrets < TIMED_SECRETS_MIN {
             return None;
         }
-        let names = aegis.list_secrets().await.ok()?;
-        let stride = names.len().div_ceil(SIZE_SAMPLE).max(1);
-        let names: Vec<String> = names.into_iter().step_by(stride).collect();
-        let values = aegis.read_each(&names).await.ok()?;
-        let bytes: usize = values.iter().flatten().map(String::len).sum();
-        let mean_bytes = bytes.checked_div(values.len())?;
+        // The number of secrets matters most, so the import is timed even if their size is unknown.
+        let mean_bytes = mean_secret_bytes(aegis).await;
         Some(VaultSize {
             secrets,
-            mean_bytes,
+            mean_bytes: mean_bytes.unwrap_or(USUAL_SECRET_BYTES),
         })
     }
 
@@ -139,6 +138,15 @@ impl Session<'_> {
         }
         Ok(())
     }
+}
+
+async fn mean_secret_bytes(aegis: &Aegis) -> Option<usize> {
+    let names = aegis.list_secrets().await.ok()?;
+    let stride = names.len().div_ceil(SIZE_SAMPLE).max(1);
+    let names: Vec<String> = names.into_iter().step_by(stride).collect();
+    let values = aegis.read_each(&names).await.ok()?;
+    let bytes: usize = values.iter().flatten().map(String::len).sum();
+    bytes.checked_div(values.len())
 }
 
 impl Protector {
