@@ -39,11 +39,7 @@ fn is_interactive(session: &Session) -> bool {
 /// Returns whether this plan can pause for a question after its rehearsal. Warns if only the
 /// cluster version prevents that.
 pub(super) async fn can_review(session: &Session, body: &CreatePlan) -> Result<bool, Failure> {
-    if !is_interactive(session)
-        || body.kind != Kind::Update
-        || body.skip_rehearsal
-        || body.back_up_data
-    {
+    if !is_interactive(session) || body.kind != Kind::Update || body.skip_rehearsal {
         return Ok(false);
     }
     let cluster: Cluster = session.client.cluster().await?;
