@@ -35,6 +35,7 @@ mod generated_clients;
 mod hard_fork;
 mod host_setups;
 mod inputs;
+mod package_lifecycle;
 mod plan_editing;
 mod profiles;
 mod real_aegis;

@@ -107,6 +107,22 @@ pub fn package(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
     build_archives(build_env)?.require_deb()
 }
 
+/// Packages the binary that the tests have built. Only that binary and the compression differ from a
+/// release's package, whose build takes too long for CI.
+pub fn test_package(build_env: &BuildEnv) -> Result<PathBuf, Failure> {
+    let target = build_env.target_directory();
+    let package = Package {
+        workspace: build_env.workspace(),
+        program: &target.join("debug/aegis-updates"),
+        version: env!("CARGO_PKG_VERSION"),
+    };
+    let root = target.join("test-package/root");
+    let deb = target.join("test-package/aegis-updates.deb");
+    package.install_files(&root)?;
+    package.build_deb(&root, &Dependencies::read(package.program)?, &deb, "none")?;
+    Ok(deb)
+}
+
 /// Packages another commit's binary with the units and scripts in that commit's `workspace`.
 pub fn package_of(workspace: &Path, program: &Path, version: &str) -> Result<PathBuf, Failure> {
     // The installed binary keeps its file name.
@@ -163,7 +179,7 @@ impl Package<'_> {
         let has_dpkg = succeeds(Command::new("dpkg-deb").arg("--version"));
         let deb = has_dpkg.then(|| out.join(format!("{name}.deb")));
         if let Some(deb) = &deb {
-            self.build_deb(&root, &dependencies, deb)?;
+            self.build_deb(&root, &dependencies, deb, "xz")?;
             shell(out, &format!("sha256sum {name}.deb >> SHA256SUMS"))?;
         } else {
             log("dpkg-deb is not installed, so only the tarball was built");
@@ -218,6 +234,7 @@ impl Package<'_> {
         root: &Path,
         dependencies: &Dependencies,
         deb: &Path,
+        compression: &str,
     ) -> Result<(), Failure> {
         let control = root.join("DEBIAN");
         for script in SCRIPTS {
@@ -242,6 +259,7 @@ impl Package<'_> {
         let file = control.join("control");
         fs::write(&file, text).map_err(error_at(file.display()))?;
         run(Command::new("dpkg-deb")
+            .arg(format!("-Z{compression}"))
             .args(["--root-owner-group", "--build"])
             .args([root, deb]))
     }

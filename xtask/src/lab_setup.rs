@@ -8,7 +8,7 @@ use crate::shell::{Failure, error_at, log};
 use crate::{dist, packages};
 
 /// The hosts see this machine's root directory, so their programs are installed here too.
-const TOOLS: &[packages::Tool] = &[
+pub const TOOLS: &[packages::Tool] = &[
     ("systemctl", "systemd"),
     // `doctor` uses `systemd-run --pipe`, which needs the system bus.
     ("/lib/systemd/system/dbus.socket", "dbus"),

@@ -14,7 +14,10 @@ use aegis_updates_rocksdb_build::cache_home;
 
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, capture_stdout, log, run};
-use crate::{aegis_server, old_etcd, openapi_typescript, packages, promtool, selection, setup};
+use crate::{
+    aegis_server, dist, lab_setup, old_etcd, openapi_typescript, packages, promtool, selection,
+    setup,
+};
 
 /// The packages whose unit tests need no RocksDB.
 const EARLY_PACKAGES: [&str; 11] = [
@@ -92,6 +95,7 @@ fn run_real_level() -> Result<(), Failure> {
     run(build_env
         .test_cargo()
         .env(SYSCALL_SEED, seed)
+        .env("PACKAGE", dist::test_package(&build_env)?)
         .args(["nextest", "run", "--profile=real", "--run-ignored=only"])
         .args(["--filterset", &selection::real_filterset()]))
 }
@@ -124,6 +128,7 @@ fn prepare_real_level() -> Result<(), Failure> {
         packages::STANDARD_TOOLS,
         packages::TEST_TOOLS,
         packages::REAL_LEVEL_TOOLS,
+        lab_setup::TOOLS,
     ];
     packages::install_missing(&tools.concat())
 }

@@ -5,11 +5,15 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::time::Duration;
 
 use tempfile::TempDir;
 use tokio::process::Command;
+use tokio::time::timeout;
 
 use super::hosts::run_tool;
+
+const DIRECTORY_VARIABLE: &str = "ISOLATED_DIRECTORY";
 
 /// Returns the command that runs an ignored test, with its output in `round.log`.
 pub fn command(test: &str, directory: &Path) -> Command {
@@ -37,6 +41,27 @@ pub fn command(test: &str, directory: &Path) -> Command {
         command.env_remove(name);
     }
     command
+}
+
+/// Runs the calling test again in its own namespaces. Returns an empty directory in that run, and
+/// `None` in the first one, once the second has passed.
+pub async fn rerun(test: &str, limit: Duration, variables: &[(&str, &str)]) -> Option<PathBuf> {
+    if let Some(directory) = std::env::var_os(DIRECTORY_VARIABLE) {
+        enter();
+        return Some(directory.into());
+    }
+    let directory = directory("isolated-");
+    let mut command = command(test, directory.path());
+    command.env(DIRECTORY_VARIABLE, directory.path());
+    command.envs(variables.iter().copied());
+    let exit = timeout(limit, command.status()).await;
+    let log = fs::read_to_string(directory.path().join("round.log")).unwrap();
+    // The exit status is also 0 if no test has this name.
+    if !log.contains("test result: ok. 1 passed") {
+        let kept = keep(directory).await;
+        panic!("{log}\n{exit:?}\nfiles kept in: {}", kept.display());
+    }
+    None
 }
 
 /// Checks that [`command`] started this process, and enables its network.
