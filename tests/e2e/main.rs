@@ -64,6 +64,7 @@ mod slow_manager;
 mod snapshots;
 mod status_advice;
 
+mod timeouts;
 mod week;
 
 mod two_builds;

@@ -64,7 +64,8 @@ pub struct Settings {
     pub token: Option<String>,
     /// The CA certificate to trust for HTTPS, in PEM format. Defaults to the system's trust store.
     pub authority: Option<Vec<u8>>,
-    /// The timeout for one call, including all of its retries. Uploads and streams can take longer.
+    /// The timeout for one call, including all of its retries. It starts again if a member reports that
+    /// it has no leader or is still downloading a release. Uploads and streams can take longer.
     pub timeout: Duration,
     /// The timeout for an upload, over all members. By default it continues while it makes progress.
     pub upload_timeout: Option<Duration>,

@@ -59,7 +59,10 @@ async fn backup(session: &Session) -> Result<Exit, Failure> {
                    `aegis-updates cluster backup | age -r KEY > FILE` to encrypt it";
         return Err(Failure::usage(message));
     }
-    let backup = fetch_verified_state(session).await?;
+    let Some(backup) = fetch_verified_state(session).await? else {
+        note!("no backup was written");
+        return Ok(Exit::StillRunning);
+    };
     let (cluster, epoch) = (backup.cluster.clone(), backup.epoch);
     let header = serde_json::to_string(&Versioned::new(BackupHeader { backup }));
     let header = header.map_err(|error| Failure::usage(error.to_string()))?;
@@ -78,21 +81,22 @@ async fn backup(session: &Session) -> Result<Exit, Failure> {
 }
 
 /// Takes a state snapshot and returns the state that it covers, on which a majority of the members
-/// agree.
-async fn fetch_verified_state(session: &Session) -> Result<Records, Failure> {
+/// agree. Returns `None` if `--timeout` expires first.
+async fn fetch_verified_state(session: &Session) -> Result<Option<Records>, Failure> {
     for _ in 0..SNAPSHOT_ATTEMPTS {
         let state_snapshot = snapshot::take(session, ProposeSnapshot::default()).await?;
+        if state_snapshot.status.is_open() {
+            return Ok(None);
+        }
         if state_snapshot.status != SnapshotStatus::Committed {
-            let why = state_snapshot
-                .detail
-                .unwrap_or_else(|| "timed out".to_owned());
+            let why = state_snapshot.detail.as_deref().unwrap_or("it was aborted");
             return Err(Failure::usage(format!(
                 "failed to take a state snapshot: {why}"
             )));
         }
         let records: Records = session.client.records().await?;
         if records.snapshot == Some(state_snapshot.id) {
-            return Ok(records);
+            return Ok(Some(records));
         }
     }
     let why = "this member's cluster state differs from the majority's; \

@@ -17,7 +17,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use clap::{Args, Subcommand};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::journal_export::{ExportedSnapshot, verify_export};
 use crate::exit::{Exit, report_write_error};
@@ -217,15 +217,16 @@ pub(crate) async fn follow_family(session: &Session, family: Family) -> CommandR
 }
 
 /// Prints new records until interrupted or until stdout is closed. Transient errors, such as an
-/// unreachable member, are retried indefinitely.
+/// unreachable member, are retried for as long as `--timeout` allows.
 async fn follow(session: &Session, filter: &Filter) -> CommandResult {
     let mut seen = newest(session).await?;
     let format = session.globals.output;
     let mut params = filter.params();
     // A table omits minor records, which have no description.
     params.push(("brief", (format == Format::Table).to_string()));
-    let mut is_retrying = false;
+    let mut failing_since: Option<Instant> = None;
     loop {
+        let sent = Instant::now();
         match page(session, params.clone(), seen).await {
             Ok(journal) => {
                 for record in &journal.records {
@@ -235,16 +236,21 @@ async fn follow(session: &Session, filter: &Filter) -> CommandResult {
                 }
                 // Resume after the last scanned position. If more pages are ready, fetch them at
                 // once.
-                (is_retrying, seen) = (false, journal.seen);
+                seen = journal.seen;
+                failing_since = None;
                 if journal.next_cursor.is_some() {
                     continue;
                 }
             }
             Err(error) if is_transient(&error) => {
-                if !is_retrying {
+                let since = failing_since.unwrap_or(sent);
+                let limit = session.globals.timeout;
+                if limit.is_some_and(|limit| since.elapsed() >= limit.as_duration()) {
+                    return Err(error.into());
+                }
+                if failing_since.replace(since).is_none() {
                     note!("{error}; retrying");
                 }
-                is_retrying = true;
             }
             Err(error) => return Err(error.into()),
         }

@@ -88,11 +88,6 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResu
             .await?;
             output::print_fields(format, &result, &result, SNAPSHOT);
             if result.status.is_open() {
-                note!(
-                    "timed out, but the state snapshot is still in progress; to abort it, run \
-                     `aegis-updates snapshot abort {}`",
-                    result.id
-                );
                 return Ok(Exit::StillRunning);
             }
             if result.status == SnapshotStatus::Aborted {
@@ -164,7 +159,15 @@ pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Sna
             proposed.id
         );
     }
-    wait_for_end(session, proposed).await
+    let snapshot = wait_for_end(session, proposed).await?;
+    if snapshot.status.is_open() {
+        note!(
+            "timed out, but the state snapshot is still in progress; to abort it, run \
+             `aegis-updates snapshot abort {}`",
+            snapshot.id
+        );
+    }
+    Ok(snapshot)
 }
 
 /// Polls until the snapshot ends or `--timeout` expires, and returns its last known state.
