@@ -7,6 +7,7 @@
 use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
+use std::time::Duration;
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::processes_under;
@@ -16,9 +17,10 @@ use aegis_updates_testbed::stage::{
 };
 use aegis_updates_testbed::support::http::request;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use rustix::process::Signal;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::data_loss::assert_output;
 use crate::roll_tracker::NAMES;
@@ -101,6 +103,40 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     let can_stop_process = spawn_blocked_can_stop(&cluster, "n3").await;
     cluster.start_daemon("n2").unwrap();
     assert_can_stop_succeeds(can_stop_process).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn undrain_reports_success_only_for_a_node_in_rotation() {
+    let cluster = stage::cluster().await;
+    let (pid, _) = database_process(&cluster, "n2").unwrap();
+    let drain_and_freeze = async || {
+        let drain = ["--reason", "test", "--yes", "node", "drain", "n2", "--wait"];
+        run_plan_ok(&cluster, "n1", &drain).await;
+        stage::signal(pid, Signal::STOP);
+        wait_until(WAIT_TIMEOUT, "n2 is unhealthy", async || {
+            cluster.get("/nodes/n2").await["node"]["healthy"] == false
+        })
+        .await;
+    };
+
+    // The database recovers some time after the drain has ended.
+    drain_and_freeze().await;
+    let thaw = async {
+        wait_until(WAIT_TIMEOUT, "the drain has ended", async || {
+            cluster.get("/plans/p-1").await["plan"]["status"] == "Completed"
+        })
+        .await;
+        sleep(Duration::from_secs(7)).await;
+        stage::signal(pid, Signal::CONT);
+    };
+    let (undrain, ()) = tokio::join!(run_cli(&cluster, "n1", &["node", "undrain", "n2"]), thaw);
+    assert_output(&undrain, 0, &["n2 back in rotation"]);
+    assert!(is_ready(&cluster, "n2").await);
+
+    drain_and_freeze().await;
+    let undrain = ["node", "undrain", "n2", "--timeout", "5s"];
+    let undrain = run_cli(&cluster, "n1", &undrain).await;
+    assert_output(&undrain, 0, &["n2 is not back in rotation yet"]);
 }
 
 /// Waits until `can-stop` fails for the node, then starts `can-stop --wait` and returns it once it

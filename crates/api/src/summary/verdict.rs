@@ -103,10 +103,11 @@ pub(super) fn headline(
              check the status on another member".to_owned()
         }
         Verdict::Starting if reachable == count => {
-            let why = settling_node(inputs)
-                .map_or("the cluster's membership is changing", |wait| {
-                    wait.detail.as_str()
-                });
+            let why = match settling_node(inputs) {
+                Some(wait) => wait.detail.as_str(),
+                None if state.is_membership_settling() => "the cluster's membership is changing",
+                None => "a node's version is not recorded yet",
+            };
             format!("{why}; check again in a few seconds")
         }
         Verdict::Starting => {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::node_ref::NodeRef;
-use aegis_updates_api::nodes::{NodeResponse, Undrain};
+use aegis_updates_api::nodes::Undrain;
 use aegis_updates_api::plan::{Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_model::base::duration::{Millis, format_duration};
@@ -26,10 +26,6 @@ use crate::options::strategy::StrategyArgs;
 use crate::output::term::note;
 use crate::session::{CommandResult, Session};
 
-/// Interval between polls for the node's state after an undrain. Hosts report once a second.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The maximum number of those polls, which take three seconds in total.
-const POLL_ATTEMPTS: u32 = 15;
 /// Interval between attempts with `--wait`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The HTTP status returned if another plan started first.
@@ -150,17 +146,7 @@ fn describe_preview(preview: &Preview, node: &str, duration: Millis) -> Result<S
 /// Ends a drain and follows the plan until the node is back in rotation.
 pub async fn undrain(session: &Session, node: &str) -> CommandResult {
     let request = session.client.undrain_node(node);
-    let outcome = watch::post_and_watch(session, request, |_| PlanStatus::Completed).await;
-    // The leader learns of the node's readiness shortly after the plan ends. Wait for that, so that
-    // the next command does not show the node as still drained.
-    for _ in 0..POLL_ATTEMPTS {
-        let response: NodeResponse = session.client.node(node).await?;
-        if response.node.ready != Some(false) && response.node.drained != Some(true) {
-            break;
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    outcome
+    watch::post_and_watch(session, request, |_| PlanStatus::Completed).await
 }
 
 /// Renders the message that the node is drained, with what a reboot keeps and loses.

@@ -84,6 +84,9 @@ pub enum NodeVerb {
     /// `aegis-updates node undrain NODE`.
     Drain(Box<DrainArgs>),
     /// Return a drained node to rotation
+    ///
+    /// The node returns once its database is healthy and its data has been checked. The command
+    /// waits up to 30 seconds for that, or for --timeout, and reports if the node is not back yet.
     Undrain {
         /// Node to return to rotation
         node: String,

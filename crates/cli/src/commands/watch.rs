@@ -26,6 +26,7 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::text::split_log;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::spec::Kind;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use sse_stream::{Sse, SseByteStream};
@@ -54,6 +55,8 @@ const QUIET_INTERVAL: Duration = Duration::from_secs(30);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The same if a host is starting its previous binary again, after a failed rollback.
 const FALLBACK_TIMEOUT: Duration = Duration::from_secs(15);
+/// The same if a drain has ended, and its database may still be starting. `--timeout` replaces it.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(30);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(200);
 /// The command fails if no member responds for this long.
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -263,12 +266,14 @@ fn concerns(wait: &Wait, plan: &Plan) -> bool {
 async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
     let mut nodes = plan.nodes.iter();
     let falls_back = nodes.any(|node| node.effective_outlook() == Some(Outlook::FallsBack));
-    let deadline = Instant::now()
-        + if falls_back {
-            FALLBACK_TIMEOUT
-        } else {
-            SETTLE_TIMEOUT
-        };
+    let has_ended_drain = plan.kind == Kind::Drain && plan.status == PlanStatus::Completed;
+    let limit = match session.globals.timeout {
+        Some(timeout) if has_ended_drain => timeout.as_duration(),
+        None if has_ended_drain => RETURN_TIMEOUT,
+        _ if falls_back => FALLBACK_TIMEOUT,
+        _ => SETTLE_TIMEOUT,
+    };
+    let deadline = Instant::now() + limit;
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let mut warned = BTreeSet::new();
     loop {
@@ -291,7 +296,8 @@ async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
         let has = |code: &str| summary.waits.iter().any(|wait| wait.code == code);
         let is_rollback = plan.takes_back.is_some() || plan.status == PlanStatus::RolledBack;
         let may_not_stick = is_rollback && has("mixed") && !has("host_trouble");
-        if !(is_behind || may_not_stick) || Instant::now() >= deadline {
+        let is_returning = has_ended_drain && !receipt::is_back(plan, &summary);
+        if !(is_behind || may_not_stick || is_returning) || Instant::now() >= deadline {
             return Some(summary);
         }
         sleep(SETTLE_INTERVAL).await;

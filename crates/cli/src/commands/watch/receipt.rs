@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
-use aegis_updates_api::summary::{Summary, Verdict};
+use aegis_updates_api::summary::{NodeState, Summary, Verdict};
 use aegis_updates_cluster::advice::wait_reasons::ROLLBACK_FAILED;
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::failure::Class;
@@ -29,7 +29,15 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let outcome_text = match plan.status {
         PlanStatus::Completed if plan.kind == Kind::Drain => {
-            format!("Done{took}: {} back in rotation.", format_nodes(plan))
+            let nodes = format_nodes(plan);
+            if summary.is_some_and(|summary| is_back(plan, summary)) {
+                format!("Done{took}: {nodes} back in rotation.")
+            } else {
+                format!(
+                    "The drain ended{took}, but {nodes} is not back in rotation yet. It returns once \
+                     its database is healthy and its data has been checked."
+                )
+            }
         }
         PlanStatus::Completed => {
             let version = join_versions(plan.nodes.iter().flat_map(|node| &node.target));
@@ -78,6 +86,14 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         }
     }
     status::keep_first_log(lines)
+}
+
+/// Returns whether a drain's nodes are in rotation. A drain also ends while its database is down or
+/// starting, and the node then returns later.
+pub(super) fn is_back(plan: &Plan, summary: &Summary) -> bool {
+    let was_drained = |state: &&NodeState| plan.nodes.iter().any(|node| node.node == state.node);
+    let mut states = summary.nodes.iter().filter(was_drained);
+    states.all(|state| state.in_balancer == Some(true))
 }
 
 /// Describes a plan that ended as `RolledBack`. The versions come from the plan, because a database

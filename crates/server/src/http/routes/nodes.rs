@@ -143,7 +143,8 @@ async fn label(call: Call, body: LabelNode) -> Result<WriteOutcome, Problem> {
     Ok(call.submit(command).await?.into())
 }
 
-/// Ends a drain, now or after a delay. The drain plan completes once the node is back in rotation.
+/// Ends a drain, now or after a delay. The node returns to rotation once its database is healthy,
+/// which can be after the drain plan has completed.
 async fn undrain(call: Call, body: Undrain) -> Result<PlanWriteResponse, Problem> {
     let node = call.node()?;
     let delay = body
