@@ -12,6 +12,7 @@ pub(super) mod totals;
 
 use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
+use std::pin::pin;
 use std::time::Duration;
 
 use aegis_updates_api::client::Error;
@@ -26,12 +27,11 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::text::split_log;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_model::plans::spec::Kind;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use sse_stream::{Sse, SseByteStream};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub use self::receipt::receipt;
 use super::{findings, journal, plan, status};
@@ -138,7 +138,10 @@ async fn run(
                 findings::print_pause(&plan_response.plan);
                 return Ok(Exit::of_plan(&plan_response.plan, expected));
             }
-            let summary = settled_summary(session, &plan_response.plan).await;
+            let summary = settled_summary(session, &plan_response.plan, deadline).await;
+            if !is_table && let Some(text) = receipt::still_out(&plan_response.plan, summary.as_ref()) {
+                note!("{text}");
+            }
             if json_events {
                 return Ok(Exit::of_plan(&plan_response.plan, expected));
             }
@@ -262,18 +265,23 @@ fn concerns(wait: &Wait, plan: &Plan) -> bool {
 
 /// Returns the summary to print after `plan` has stopped. A plan can end before the health sample
 /// that shows its last node back in rotation, and before a host has reported a pending loss, so this
-/// waits briefly for both.
-async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
+/// waits briefly for both. After a drain, it waits until `timeout_at` for the node's return.
+async fn settled_summary(
+    session: &Session,
+    plan: &Plan,
+    timeout_at: Option<Instant>,
+) -> Option<Summary> {
     let mut nodes = plan.nodes.iter();
     let falls_back = nodes.any(|node| node.effective_outlook() == Some(Outlook::FallsBack));
-    let has_ended_drain = plan.kind == Kind::Drain && plan.status == PlanStatus::Completed;
-    let limit = match session.globals.timeout {
-        Some(timeout) if has_ended_drain => timeout.as_duration(),
-        None if has_ended_drain => RETURN_TIMEOUT,
-        _ if falls_back => FALLBACK_TIMEOUT,
-        _ => SETTLE_TIMEOUT,
+    let deadline = if receipt::is_ended_drain(plan) {
+        timeout_at.unwrap_or_else(|| Instant::now() + RETURN_TIMEOUT)
+    } else if falls_back {
+        Instant::now() + FALLBACK_TIMEOUT
+    } else {
+        Instant::now() + SETTLE_TIMEOUT
     };
-    let deadline = Instant::now() + limit;
+    // Tokio's handler stays installed, so Ctrl-C would otherwise be ignored.
+    let mut interrupt = pin!(tokio::signal::ctrl_c());
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let mut warned = BTreeSet::new();
     loop {
@@ -296,11 +304,13 @@ async fn settled_summary(session: &Session, plan: &Plan) -> Option<Summary> {
         let has = |code: &str| summary.waits.iter().any(|wait| wait.code == code);
         let is_rollback = plan.takes_back.is_some() || plan.status == PlanStatus::RolledBack;
         let may_not_stick = is_rollback && has("mixed") && !has("host_trouble");
-        let is_returning = has_ended_drain && !receipt::is_back(plan, &summary);
+        let is_returning = receipt::still_out(plan, Some(&summary)).is_some();
         if !(is_behind || may_not_stick || is_returning) || Instant::now() >= deadline {
             return Some(summary);
         }
-        sleep(SETTLE_INTERVAL).await;
+        if timeout(SETTLE_INTERVAL, &mut interrupt).await.is_ok() {
+            return Some(summary);
+        }
     }
 }
 

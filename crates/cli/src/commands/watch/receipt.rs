@@ -28,17 +28,11 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let why = why.unwrap_or_default();
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let outcome_text = match plan.status {
-        PlanStatus::Completed if plan.kind == Kind::Drain => {
-            let nodes = format_nodes(plan);
-            if summary.is_some_and(|summary| is_back(plan, summary)) {
-                format!("Done{took}: {nodes} back in rotation.")
-            } else {
-                format!(
-                    "The drain ended{took}, but {nodes} is not back in rotation yet. It returns once \
-                     its database is healthy and its data has been checked."
-                )
-            }
-        }
+        _ if is_ended_drain(plan) => match still_out(plan, summary) {
+            Some(text) => format!("The drain ended{took}, but {text}."),
+            None if summary.is_none() => format!("The drain ended{took}."),
+            None => format!("Done{took}: {} back in rotation.", format_nodes(plan)),
+        },
         PlanStatus::Completed => {
             let version = join_versions(plan.nodes.iter().flat_map(|node| &node.target));
             format!("Done{took}: {} on {version}.", format_nodes(plan))
@@ -88,12 +82,23 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     status::keep_first_log(lines)
 }
 
-/// Returns whether a drain's nodes are in rotation. A drain also ends while its database is down or
-/// starting, and the node then returns later.
-pub(super) fn is_back(plan: &Plan, summary: &Summary) -> bool {
+pub(super) fn is_ended_drain(plan: &Plan) -> bool {
+    plan.kind == Kind::Drain && plan.status == PlanStatus::Completed
+}
+
+/// Describes the node of an ended drain, if it is not in rotation. A drain also ends while its
+/// database is down or starting, and the node then returns later.
+pub(super) fn still_out(plan: &Plan, summary: Option<&Summary>) -> Option<String> {
     let was_drained = |state: &&NodeState| plan.nodes.iter().any(|node| node.node == state.node);
-    let mut states = summary.nodes.iter().filter(was_drained);
-    states.all(|state| state.in_balancer == Some(true))
+    let mut states = summary?.nodes.iter().filter(was_drained);
+    let state = states.find(|state| state.in_balancer != Some(true))?;
+    is_ended_drain(plan).then(|| {
+        format!(
+            "{} is not back in rotation yet. It returns once its database is healthy and its data \
+             has been checked",
+            state.node
+        )
+    })
 }
 
 /// Describes a plan that ended as `RolledBack`. The versions come from the plan, because a database
