@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 const COPY_SAMPLE_BYTES: u64 = 32 << 20;
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);
-/// With fewer writes, one stall could become the median of half the sample.
-const IMPORT_SAMPLE_MIN: usize = 8;
+/// With fewer writes, a stall that spans a few could become the median of half the sample.
+const IMPORT_SAMPLE_MIN: usize = 16;
 
 /// Asks a trial to time the restart of one of its binaries.
 #[derive(Clone, Copy, Serialize, Deserialize)]

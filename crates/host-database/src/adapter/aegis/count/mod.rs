@@ -99,8 +99,8 @@ impl KnownItems {
 }
 
 impl Aegis {
-    /// Counts every model. Fails unless the server responds to every request. `survey` runs while the
-    /// graph is downloaded, and its result is returned too.
+    /// Counts every model. Fails unless the server responds to every request. `survey` starts at once,
+    /// even before `not_before`, and its result is returned too.
     pub async fn count(
         &self,
         context: &Context,

@@ -3,7 +3,7 @@
 use aegis_updates_model::data::CLIENT_WAIT;
 use serde::{Deserialize, Serialize};
 
-/// How long a dismissed listener keeps stored writes for a database that crashed outside a hold.
+/// How long a dismissed listener keeps stored writes for a database that crashed outside a restart.
 const ABANDON_AFTER_MS: u64 = 600_000;
 
 /// Who reaches the database.
@@ -55,7 +55,7 @@ pub enum Terms {
 pub struct Facts {
     /// The daemon can reach the database while clients are shut out.
     pub can_fence: bool,
-    /// The requests from before this hold have finished or were cut.
+    /// The requests from before this restart have finished or were cut.
     pub have_requests_ended: bool,
     /// A peer's write is stored, or is about to be.
     pub has_writes: bool,
@@ -63,7 +63,7 @@ pub struct Facts {
     pub is_database_up: bool,
     /// How long the replay has been failing although the database's port is open.
     pub stalled_ms: u64,
-    /// The time since the last hold ended and the order became `Leave`.
+    /// The time since the last restart ended and the order became `Leave`.
     pub dismissed_ms: u64,
 }
 
