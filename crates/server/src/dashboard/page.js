@@ -301,7 +301,7 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
     if (node.version && node.version !== common) {
       // Mixed versions are expected during a roll, so the mark is then neutral.
       const mark = { className: isRolling ? "badge" : "badge warn", title: `The most common version is ${common}` };
-      row.querySelector(".version").append(" ", element("span", mark, "differs"));
+      row.querySelector(".version").append(" ", element("span", mark, `differs from ${common}`));
     }
     const own = steps.get(node.node);
     if (!own?.length) return [row];
