@@ -43,7 +43,7 @@ lab_up() {
     ip link add lab0 type bridge && ip address add 10.91.0.254/24 dev lab0 && ip link set lab0 up
     for i in $HOSTS; do
         mkdir -p "$LAB/$i/upper/etc/systemd/system"
-        for unit in systemd-udevd console-getty getty@tty1 haproxy nginx postgresql prometheus etcd \
+        for unit in systemd-udevd console-getty getty@tty1 haproxy nginx postgresql prometheus{,-alertmanager} etcd \
             e2scrub_reap systemd-{sysctl,binfmt,modules-load,timesyncd}; do
             ln -sf /dev/null "$LAB/$i/upper/etc/systemd/system/$unit.service"
         done
