@@ -43,8 +43,20 @@ async fn make_n2_leader(etcd: &EtcdCluster) -> u64 {
     .unwrap();
     let (leader, term) = client::leader(&etcd.addresses).await;
     assert_eq!(leader, 1);
+    wait_for_linearizable_reads(etcd).await;
     wait_for_new_samples(etcd).await;
     term
+}
+
+/// Waits until each member answers a linearizable read. etcd can drop a read during a leadership
+/// transfer, and that member's later reads then wait for seconds. They include the `caught_up` probe.
+async fn wait_for_linearizable_reads(etcd: &EtcdCluster) {
+    for address in &etcd.addresses {
+        wait_for(WAIT_TIMEOUT, "the member answers a read", async || {
+            client::missing_keys(address, 0).await
+        })
+        .await;
+    }
 }
 
 /// Waits until each host's health sample was taken after this call. An older one can show the
