@@ -64,6 +64,18 @@ async fn run(rig: &Rig, command: &str, status: i32) -> String {
     text
 }
 
+/// The other record's sequence number would make the agent drop an undelivered loss.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn agent_ignores_the_node_record_of_another_member() {
+    let rig = rig(2, Cluster::THIRD).await;
+    let link = |member| AgentLink {
+        member_service: rig.member_service.clone(),
+        node: node_name(member),
+    };
+    assert!(link(1).applied().is_some());
+    assert!(link(2).applied().is_none());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn loss_is_visible_until_acknowledged() {
     const LOSS: &str = "a restart lost 23 records of vault";

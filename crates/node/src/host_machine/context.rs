@@ -65,7 +65,9 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     }
     let mut actions = context.actions;
     // Removing acknowledged reports needs no fsync. After a crash, the log acknowledges them again.
-    if before.outbox.ends_with(&host.ledger.outbox) {
+    // A loss is the exception, because a host that rejoins would report it a second time.
+    let acknowledged = before.outbox.strip_suffix(host.ledger.outbox.as_slice());
+    if acknowledged.is_some_and(|it| !it.iter().any(reports::is_loss)) {
         before.outbox.clone_from(&host.ledger.outbox);
     }
     if host.ledger != before {

@@ -22,6 +22,7 @@ use super::data_loss::DataCopyRecord;
 use super::fence::LastAttempt;
 use super::input::{Failure, Process};
 use super::part::Part;
+use super::reports;
 
 /// The state that must survive a crash of the daemon or the host.
 ///
@@ -268,10 +269,19 @@ impl Ledger {
     }
 
     /// Converts the ledger for a host that rejoins as a new member. Generations and reports start
-    /// over, and facts about the host's files and database are kept.
+    /// over. Facts about the host's files and database are kept, including undelivered losses.
     pub fn reset_for_new_member(self) -> Self {
         let work = self.work.and_then(Work::interrupted);
+        let mut outbox = self.outbox;
+        outbox.retain(reports::is_loss);
+        for loss in &mut outbox {
+            loss.generation = Generation::default();
+            // The first binary that a new member reports decides whether it returns to its plan.
+            loss.database = Database::default();
+        }
         Self {
+            sequence: outbox.last().map_or(0, |newest| newest.sequence),
+            outbox,
             swapped: self.swapped && work.is_some(),
             work,
             boot: self.boot,

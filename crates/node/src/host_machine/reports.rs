@@ -69,6 +69,10 @@ pub(super) fn report(context: &mut StepContext, report: Report) {
     }
 }
 
+pub(super) const fn is_loss(observation: &Observation) -> bool {
+    matches!(observation.report, Report::Noticed(Notice::DataLost(_)))
+}
+
 /// Sets the outlook of the report that was just added.
 pub(super) fn attach_outlook(context: &mut StepContext, outlook: Option<Outlook>) {
     if let Some(newest) = context.ledger.outbox.last_mut() {

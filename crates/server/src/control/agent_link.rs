@@ -48,8 +48,11 @@ pub struct AgentLink {
 
 impl ClusterLink for AgentLink {
     fn applied(&self) -> Option<AppliedState> {
-        let state = self.member_service.replica().state();
-        let node = state.nodes.get(&self.node)?;
+        let replica = self.member_service.replica();
+        let state = replica.state();
+        // A host that has rejoined replays the record of its former membership, under the same name.
+        let node = state.nodes.get(&self.node);
+        let node = node.filter(|node| node.member.0 == replica.member().id())?;
         let intent = node.intent.as_ref();
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
         // `run_ms` is the replicated clock, which advances only while the cluster has a quorum. An

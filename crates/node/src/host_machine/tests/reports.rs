@@ -6,6 +6,7 @@
 //! `finish` runs until it reports a result. `contact = false` cuts the host off from the cluster,
 //! so reports stay in the outbox.
 
+use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::intent::{Goal, PermitKind};
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Observation, Report};
 
@@ -162,6 +163,49 @@ fn new_generation_drops_old_reports_but_keeps_notices() {
     assert_eq!(harness.finish(), IntentResult::Reverted);
     harness.run_for(3_000);
     assert!(outbox(&harness).is_empty());
+}
+
+fn loss() -> LostData {
+    LostData::new("vault", None, LossCause::Restart)
+}
+
+/// Removes the host from the cluster and joins it again, so the log has no report from it.
+fn rejoin(harness: &mut Harness) {
+    harness.disk = harness.disk.clone().reset_for_new_member();
+    harness.applied = Harness::new().applied;
+    harness.reports.clear();
+    harness.contact = true;
+    harness.crash();
+}
+
+#[test]
+fn only_an_undelivered_loss_survives_a_rejoin() {
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    harness.finish();
+    harness.contact = false;
+    let detail = "restarted PM2".to_owned();
+    harness.send(Input::Repaired { detail });
+    harness.send(Input::DataLost(loss()));
+
+    rejoin(&mut harness);
+    assert_eq!(outbox(&harness)[0].database.digest, None);
+    harness.run_for(5_000);
+    let expected = [Notice::DataLost(loss()), Notice::Changed].map(Report::Noticed);
+    assert_eq!(harness.reports, expected);
+}
+
+#[test]
+fn delivered_loss_is_not_repeated_after_a_rejoin() {
+    let mut harness = Harness::new();
+    harness.run_for(3_000);
+    harness.send(Input::DataLost(loss()));
+    harness.run_for(3_000);
+    assert_eq!(harness.notices(), [&Notice::DataLost(loss())]);
+
+    rejoin(&mut harness);
+    harness.run_for(5_000);
+    assert_eq!(harness.reports, [Report::Noticed(Notice::Changed)]);
 }
 
 #[test]

@@ -89,7 +89,7 @@ pub(crate) enum CrashPoint {
 pub(crate) struct Harness {
     pub host: Host,
     /// The ledger as last persisted. Only this survives a crash.
-    disk: Ledger,
+    pub disk: Ledger,
     pub now: Now,
     /// The node's replicated state in the model Raft log.
     pub applied: AppliedState,
@@ -378,10 +378,12 @@ impl Harness {
         let actions = advance(&mut self.host, input, self.now);
         // Compare the ledgers without their outboxes, which are checked separately.
         let mut after = self.host.ledger.clone();
-        let only_acknowledged = before.outbox.ends_with(&after.outbox);
+        let acknowledged = before.outbox.strip_suffix(after.outbox.as_slice());
+        let is_loss = |it: &Observation| matches!(it.report, Report::Noticed(Notice::DataLost(_)));
+        let only_acknowledged = acknowledged.is_some_and(|it| !it.iter().any(is_loss));
         after.outbox.clone_from(&before.outbox);
-        // `Persist` must appear once and first, unless the only change is that reports were
-        // acknowledged.
+        // `Persist` must appear once and first, unless the only change is that reports other than
+        // losses were acknowledged.
         let persist_index = actions
             .iter()
             .rposition(|action| *action == Action::Persist);
