@@ -96,7 +96,7 @@ pub(super) fn headline(
             let reachable = voters(state, inputs)
                 .filter(|(_, is_reachable)| *is_reachable)
                 .count();
-            format!("{reachable} of {count} voters are reachable; the databases are not affected")
+            format!("{reachable} of {count} voters are reachable; this does not stop any database")
         }
         Verdict::Starting if count == 0 => {
             "this member has no cluster state yet. The leader adds it once no node is being updated; \

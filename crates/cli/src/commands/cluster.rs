@@ -194,7 +194,7 @@ pub struct Settings {
 // `asked` is the API's name for the member that served the request.
 const CLUSTER: &[Column<Cluster>] = columns![Cluster:
     "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
-    "voters" voters, "learners" learners, "membership changing" changing, "CA rotation" replacing_ca,
+    "voter IDs" voters, "learner IDs" learners, "membership changing" changing, "CA rotation" replacing_ca,
     "active plans" live_plans, "allowed URLs" settings as format_allowed_urls, "required approvals" settings as approvals,
     "connected to" asked.node, "member role" asked.role, "max supported version" asked.supports.newest,
     "applied index" asked.applied, "quorum ack age (ms)" asked.quorum_ack_age_ms,

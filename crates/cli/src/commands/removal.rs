@@ -94,8 +94,8 @@ fn print_removal_hints(node: &str) {
          host has several daemons)"
     );
     note!(
-        "if {node} was ever a voter, it has the CA's private key; replace the CA with \
-         `aegis-updates cluster rotate-ca`"
+        "if {node} was ever a voter, it has the CA's private key; if someone else could read its disk, \
+         replace the CA with `aegis-updates cluster rotate-ca`"
     );
 }
 

@@ -34,7 +34,7 @@ pub fn no_quorum(state: &State, unreachable: &[&str], why: Option<&str>) -> Wait
         "aegis-updates cluster moved NODE HOST:PORT",
     )
     .help(
-        "only if a majority of the voters is permanently lost",
+        "only if most voters are permanently lost, and no other host has a quorum",
         recover,
     )
 }

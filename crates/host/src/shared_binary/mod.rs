@@ -105,7 +105,8 @@ pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<String> 
         .collect();
     (!names.is_empty()).then(|| {
         format!(
-            "{WARNING_START} {}, so a crash, a reboot or a manual restart can then update these without data checks: {}",
+            "{WARNING_START} {}. If a database that still starts from that file then crashes, or is rebooted \
+             or restarted by hand, it gets the new release without data checks. This applies to {}",
             shared.display(),
             names.join(", ")
         )

@@ -85,7 +85,7 @@ impl Expiries {
         if let Some(Wait { detail, .. }) = waits.first() {
             match summary.verdict {
                 Verdict::NoQuorum if self.is_member_expired(now_ms) => {
-                    summary.headline = format!("{detail}; the databases are not affected");
+                    summary.headline = format!("{detail}; this does not stop any database");
                     // The usual advice does not help, and `cluster recover` cannot be undone.
                     for wait in &mut summary.waits {
                         if wait.code == "no_quorum" {

@@ -65,8 +65,8 @@ pub(super) fn check_no_rival_unit(pid: u32, port: u16) -> Option<String> {
 pub(super) fn memory_warning(pid: u32) -> Option<&'static str> {
     let line = CommandLine::of(&Launch::from_pid(pid)?);
     line.data_dir.is_none().then_some(
-        "the database has no --data-dir, so a reboot or any restart erases its data. A roll that includes it needs \
-         `--accept-loss`",
+        "the database has no --data-dir, so a reboot or any restart erases its data. While it holds data, a roll \
+         that includes it needs `--accept-loss`",
     )
 }
 
