@@ -185,6 +185,12 @@ async fn leader_finishes_abandoned_joint_change() {
     let cluster = TestCluster::with_three_voters().await;
     let leader = cluster.leader();
     let member_service = cluster.member_service(leader);
+    // The members see the third voter before the leader releases its membership lock.
+    eventually("the last promotion is closed", async || {
+        let state = member_service.replica().state();
+        !state.head.membership.is_changing()
+    })
+    .await;
     let mut change = Box::pin(
         member_service
             .replica()
@@ -192,7 +198,8 @@ async fn leader_finishes_abandoned_joint_change() {
             .demote_all_others(WAIT_TIMEOUT),
     );
     // Poll the change only once, so that its second entry is never proposed.
-    assert!(futures_util::poll!(&mut change).is_pending());
+    let polled = futures_util::poll!(&mut change);
+    assert!(polled.is_pending(), "{polled:?}");
     eventually("the joint configuration is applied", async || {
         member_service.replica().state().head.membership.joint
     })
