@@ -185,6 +185,8 @@ pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
     if step == Step::Verifying {
         probes::reset_health_counters(context);
         context.memory.first_exit_ms = None;
+        // An earlier crash loop would mark the new process unhealthy for a minute, while clients wait.
+        context.memory.restarts.clear();
         context.request_probe();
     }
     // A restart plan downloads nothing, so its staging step is not reported.

@@ -9,7 +9,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::fleet::observation::IntentResult;
 
-use super::harness::{Harness, new, rollback, update};
+use super::harness::{Harness, new, old, rollback, update};
 
 /// Simulates a crash that the supervisor repairs, which shows as a new PID.
 fn crash_database(harness: &mut Harness) {
@@ -117,6 +117,46 @@ fn crashes_of_release_do_not_fail_rollback() {
     harness.apply_intent(rollback(true));
     assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
     assert!(harness.now.ms - start_ms < 30_000);
+}
+
+/// Clients wait during verification, so it must not wait out the crash loop of an earlier process.
+#[test]
+fn earlier_crashes_do_not_delay_a_second_attempt() {
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while harness.model.running != Some(new().digest) {
+        harness.run_for(250);
+    }
+    harness.run_for(500);
+    (0..3).for_each(|_| crash_database(&mut harness));
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.apply_intent(rollback(true));
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
+
+    harness.unhealthy.clear();
+    harness.apply_intent(update());
+    while harness.model.running != Some(new().digest) {
+        harness.run_for(250);
+    }
+    harness.run_for(2_000);
+    assert!(is_healthy(&harness));
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+}
+
+#[test]
+fn earlier_crashes_do_not_delay_a_rollback() {
+    let mut harness = Harness::new();
+    (0..2).for_each(|_| crash_database(&mut harness));
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+
+    harness.apply_intent(rollback(false));
+    while harness.model.running != Some(old().digest) {
+        harness.run_for(250);
+    }
+    harness.run_for(2_000);
+    assert!(is_healthy(&harness));
 }
 
 #[test]
