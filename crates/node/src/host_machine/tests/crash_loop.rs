@@ -17,6 +17,21 @@ fn crash_database(harness: &mut Harness) {
     harness.run_for(1_000);
 }
 
+fn run_until_started(harness: &mut Harness, digest: Digest) {
+    while harness.model.running != Some(digest) {
+        harness.run_for(250);
+    }
+}
+
+fn fail_update_with_crashes(harness: &mut Harness) {
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    run_until_started(harness, new().digest);
+    harness.run_for(500);
+    (0..3).for_each(|_| crash_database(harness));
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+}
+
 fn is_healthy(harness: &Harness) -> bool {
     let probe = harness.host.memory.probe.as_ref();
     probe.is_some_and(|probe| probe.database.healthy)
@@ -55,9 +70,7 @@ fn three_crashes_fail_verification_immediately() {
     let mut harness = Harness::new();
     harness.unhealthy.insert(new().digest);
     harness.apply_intent(update());
-    while harness.model.running != Some(new().digest) {
-        harness.run_for(250);
-    }
+    run_until_started(&mut harness, new().digest);
     harness.run_for(500);
     let start_ms = harness.now.ms;
     (0..3).for_each(|_| crash_database(&mut harness));
@@ -79,9 +92,7 @@ fn manager_restart_count_fails_verification() {
     let mut harness = Harness::new();
     harness.unhealthy.insert(new().digest);
     harness.apply_intent(update());
-    while harness.model.running != Some(new().digest) {
-        harness.run_for(250);
-    }
+    run_until_started(&mut harness, new().digest);
     let start_ms = harness.now.ms;
     harness.model.running = None;
     // The count includes earlier crashes of the old binary.
@@ -105,14 +116,7 @@ fn manager_restart_count_fails_verification() {
 #[test]
 fn crashes_of_release_do_not_fail_rollback() {
     let mut harness = Harness::new();
-    harness.unhealthy.insert(new().digest);
-    harness.apply_intent(update());
-    while harness.model.running != Some(new().digest) {
-        harness.run_for(250);
-    }
-    harness.run_for(500);
-    (0..3).for_each(|_| crash_database(&mut harness));
-    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    fail_update_with_crashes(&mut harness);
     let start_ms = harness.now.ms;
     harness.apply_intent(rollback(true));
     assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
@@ -123,22 +127,13 @@ fn crashes_of_release_do_not_fail_rollback() {
 #[test]
 fn earlier_crashes_do_not_delay_a_second_attempt() {
     let mut harness = Harness::new();
-    harness.unhealthy.insert(new().digest);
-    harness.apply_intent(update());
-    while harness.model.running != Some(new().digest) {
-        harness.run_for(250);
-    }
-    harness.run_for(500);
-    (0..3).for_each(|_| crash_database(&mut harness));
-    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    fail_update_with_crashes(&mut harness);
     harness.apply_intent(rollback(true));
     assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
 
     harness.unhealthy.clear();
     harness.apply_intent(update());
-    while harness.model.running != Some(new().digest) {
-        harness.run_for(250);
-    }
+    run_until_started(&mut harness, new().digest);
     harness.run_for(2_000);
     assert!(is_healthy(&harness));
     assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
@@ -152,9 +147,7 @@ fn earlier_crashes_do_not_delay_a_rollback() {
     assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
 
     harness.apply_intent(rollback(false));
-    while harness.model.running != Some(old().digest) {
-        harness.run_for(250);
-    }
+    run_until_started(&mut harness, old().digest);
     harness.run_for(2_000);
     assert!(is_healthy(&harness));
 }
@@ -175,9 +168,7 @@ fn exit_without_a_restart_fails_verification_unless_the_host_rebooted() {
         let mut harness = Harness::new();
         harness.unhealthy.insert(new().digest);
         harness.apply_intent(update());
-        while harness.model.running != Some(new().digest) {
-            harness.run_for(250);
-        }
+        run_until_started(&mut harness, new().digest);
         harness.model.running = None;
         if has_rebooted {
             harness.now.boot = Digest::of(b"next boot");
