@@ -27,6 +27,8 @@ pub const VERSION_4: &str = "5f6b0fe0";
 pub const VERSION_5: &str = "72ad7d90";
 /// The commit of the release that wrote storage format 2 at cluster version 6.
 pub const VERSION_6: &str = "033b9599";
+/// The commit of the release 0.6.0, which has the same storage format and cluster version.
+pub const RELEASE_0_6: &str = "c7cd51a9";
 pub const MANIFEST: &str = "manifest.json";
 /// A plan that was never executed. It is pending in `Scene::InProgress`, and cancelled in the other
 /// scenes.

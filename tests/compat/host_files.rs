@@ -7,12 +7,18 @@ use std::io;
 use aegis_updates::config::load;
 use ruzstd::decoding::StreamingDecoder;
 
-use crate::fixture::{self, VERSION_6};
+use crate::fixture::{self, RELEASE_0_6, VERSION_6};
 
 /// The loader rejects an unknown key, so it cannot drop one.
 #[test]
 fn released_configurations_load() {
-    let file = File::open(fixture::archive(&format!("{VERSION_6}-host"))).unwrap();
+    for commit in [VERSION_6, RELEASE_0_6] {
+        assert_configurations_load(commit);
+    }
+}
+
+fn assert_configurations_load(commit: &str) {
+    let file = File::open(fixture::archive(&format!("{commit}-host"))).unwrap();
     let mut archive = tar::Archive::new(StreamingDecoder::new(file).unwrap());
     let mut nodes = Vec::new();
     for entry in archive.entries().unwrap() {
@@ -25,5 +31,5 @@ fn released_configurations_load() {
             nodes.push(config.node.name.to_string());
         }
     }
-    assert_eq!(nodes, ["axonml", "dashboard", "nexusscribe"]);
+    assert_eq!(nodes, ["axonml", "dashboard", "nexusscribe"], "{commit}");
 }

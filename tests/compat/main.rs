@@ -9,6 +9,7 @@ mod encodings;
 mod fixture;
 mod host_files;
 mod interrupted_migration;
+mod leave;
 mod live_migration;
 mod newer_format;
 mod open;

@@ -2,7 +2,7 @@
 //! recorded contents, and finishes the plan that was active.
 //!
 //! `FORMAT_1`, `FORMAT_2` and `VERSION_2` to `VERSION_6` select the release by its storage format or
-//! cluster version, and `Scene` selects the status of the active plan.
+//! cluster version, and `RELEASE_0_6` by its number. `Scene` selects the status of the active plan.
 
 use std::fs;
 
@@ -13,8 +13,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NEWEST_VERSION, NODES, SPARE};
 use crate::fixture::{
-    self, FORMAT_1, FORMAT_2, JOURNAL, KEPT_WAIT_PLAN, Manifest, PENDING_PLAN, SPARE_PLAN,
-    SPARE_SCOPE, Scene, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6,
+    self, FORMAT_1, FORMAT_2, JOURNAL, KEPT_WAIT_PLAN, Manifest, PENDING_PLAN, RELEASE_0_6,
+    SPARE_PLAN, SPARE_SCOPE, Scene, VERSION_2, VERSION_3, VERSION_4, VERSION_5, VERSION_6,
 };
 use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 
@@ -266,8 +266,30 @@ async fn version_6_export_verifies_and_backup_restores() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn release_0_6_paused_roll_resumes() {
+    let (cluster, manifest) = open(RELEASE_0_6, Scene::Paused).await;
+    resume(&cluster, &manifest).await;
+    assert_eq!(cluster.get("db1", "/cluster").await["version"], 6);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn release_0_6_rollback_completes() {
+    let (cluster, manifest) = open(RELEASE_0_6, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
+async fn release_0_6_export_verifies_and_backup_restores() {
+    let cluster = verify_export_and_restore_backup(RELEASE_0_6).await;
+    assert_policies_are_kept(&cluster, "db1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn version_5_and_6_rows_keep_every_field() {
-    for commit in [VERSION_5, VERSION_6] {
+    for commit in [VERSION_5, VERSION_6, RELEASE_0_6] {
         assert_rows_keep_every_field(commit).await;
     }
 }

@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::support::programs::assert_prints;
 
@@ -19,6 +20,10 @@ fn updater_files(directory: &Path) -> Vec<String> {
 async fn leave_removes_updater_files_and_keeps_database_running() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
+    // `leave` must recognize every file that a roll creates.
+    let rolled = stage::roll(&cluster, "n1", &Recipe::healthy("1.1.0"), &[]).await;
+    assert!(rolled.status.success(), "{rolled:?}");
+    stage::wait_all_healthy(&cluster, &observer).await;
     let leader = cluster.leader().await.unwrap();
     let name = cluster.others(&leader).remove(0);
     let database_instance = || observer.instance(&name);
@@ -43,11 +48,51 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     assert_eq!(updater_files(&host.directory).len(), 1);
     let output = host.run(cluster.tools.command(), &leave).await.unwrap();
     assert!(output.status.success(), "{output:?}");
-    assert!(!host.directory.join("updater").exists());
+    assert!(!host.directory.join("updater").exists(), "{output:?}");
     assert_eq!(updater_files(&host.directory), Vec::<String>::new());
     assert_eq!(
         database_instance(),
         before,
         "the database must not have been restarted"
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rejoin_and_start_keep_foreign_files() {
+    let mut cluster = stage::cluster().await;
+    let leader = cluster.leader().await.unwrap();
+    let name = cluster.others(&leader).remove(0);
+    stage::remove_member(&cluster, &name).await;
+    cluster.stop_daemon(&name).await;
+    let host = cluster.host(&name).unwrap();
+    let foreign = ["notes.txt", "db/notes.txt", "images/notes.txt"];
+    let foreign = foreign.map(|it| host.directory.join("updater/raft").join(it));
+    for path in &foreign {
+        std::fs::write(path, "notes").unwrap();
+    }
+    let token = cluster.create_join_token("rejoin").await;
+    let secret = token["secret"].as_str().unwrap();
+    let joined = host.join(cluster.tools.command(), secret).await.unwrap();
+    assert!(joined.status.success(), "{joined:?}");
+    cluster.start_and_wait(&name).await;
+    for path in foreign {
+        assert!(path.exists(), "{path:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn daemon_keeps_a_file_at_the_path_of_its_control_socket() {
+    let mut cluster = stage::cluster().await;
+    cluster.stop_daemon("n1").await;
+    let host = cluster.host("n1").unwrap();
+    let file = host.directory.join("notes.txt");
+    std::fs::write(&file, "notes").unwrap();
+    host.edit_config("control.sock", "notes.txt");
+    let config = host.config_path();
+    let serve = ["serve", "--config", config.to_str().unwrap()];
+    let mut command = cluster.tools.command();
+    command.kill_on_drop(true);
+    let refused = tokio::time::timeout(stage::WAIT_TIMEOUT, host.run(command, &serve)).await;
+    assert_eq!(std::fs::read_to_string(&file).unwrap(), "notes");
+    assert_prints(&refused.unwrap().unwrap().stderr, &["is not a socket"]);
 }

@@ -141,8 +141,9 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     let output = run_expecting(&cluster, 13, "plan resume").await;
     assert!(
         output.contains("cannot roll back because the release is irreversible")
-            && output.matches("aegis-updates rollback").count() == 1
-            && output.contains("rollback p-1 --restore"),
+            && output.contains("rollback p-1 --restore")
+            && output.matches("aegis-updates rollback").count()
+                == output.matches("rollback p-1 --restore").count(),
         "{output}"
     );
     let snapshots = cluster.get("/snapshots").await;

@@ -55,6 +55,7 @@ impl FakeCluster {
             is_plan_irreversible: false,
             cannot_record_loss: false,
             can_report_own_fault: true,
+            handles_late_failures: true,
             statements: Default::default(),
             spread: Default::default(),
         };

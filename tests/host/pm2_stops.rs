@@ -20,7 +20,9 @@ use crate::test_host::CONFIGURED;
 
 const KILL_TIMEOUT: &str = "200";
 /// The database is a copy of Bash, whose save outlasts `KILL_TIMEOUT`.
-const DATABASE: &str = "trap 'sleep 0.7; touch saved.$$; exit' INT TERM; touch ready.$$
+/// Like Aegis, it logs before it saves, and so dies if its output has no reader.
+const DATABASE: &str =
+    "trap 'sleep 0.7; echo saving; touch saved.$$; exit' INT TERM; touch ready.$$
     for _ in {1..600}; do sleep 0.2; done";
 
 /// A PM2 daemon, which is killed with its applications when this is dropped.
@@ -30,6 +32,19 @@ struct Daemon {
 }
 
 impl Daemon {
+    /// Creates the database's binary `db` and its script `db.sh`.
+    fn new() -> Self {
+        let program =
+            std::env::var_os("TESTED_PM2").expect("`cargo xtask test --real` installs PM2");
+        let daemon = Self {
+            root: TempDir::new().unwrap(),
+            program: program.into(),
+        };
+        run_checked(Command::new("cp").arg("/bin/bash").arg(daemon.path("db")));
+        fs::write(daemon.path("db.sh"), DATABASE).unwrap();
+        daemon
+    }
+
     fn path(&self, name: &str) -> PathBuf {
         self.root.path().canonicalize().unwrap().join(name)
     }
@@ -50,6 +65,7 @@ impl Daemon {
     /// Restarts the database as a plan does.
     async fn restart(&self, manager: &ExternalManager, own: &Path, stays_down: bool) {
         let old = manager.find_process().await.unwrap().unwrap();
+        let kill_timeout = proc::environment(old.pid).unwrap()["kill_timeout"].clone();
         let ready = self.path(&format!("ready.{}", old.pid));
         wait_until(NODE_TIMEOUT, "the database has started", async || {
             ready.exists()
@@ -70,7 +86,7 @@ impl Daemon {
         assert_eq!(proc::executable_path(new.pid).as_deref(), Some(own));
         assert_eq!(
             proc::environment(new.pid).unwrap()["kill_timeout"],
-            KILL_TIMEOUT
+            kill_timeout
         );
     }
 }
@@ -83,15 +99,32 @@ impl Drop for Daemon {
 
 #[tokio::test]
 #[ignore = "needs PM2: cargo xtask test --real"]
+async fn stops_spare_the_reader_of_the_output() {
+    let daemon = Daemon::new();
+    let binary = daemon.path("db");
+    // With this timeout, PM2's own stop would be safe for a database without a wrapper.
+    let app = json!({
+        "name": "db", "script": "/bin/sh", "args": ["-c", format!("true; {} db.sh | cat", binary.display())],
+        "interpreter": "none", "autorestart": false, "kill_timeout": 300_000,
+    });
+    fs::write(
+        daemon.path("apps.json"),
+        json!({ "apps": [app] }).to_string(),
+    )
+    .unwrap();
+    run_checked(daemon.command().args(["start", "apps.json"]));
+    let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
+    let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
+    for stays_down in [true, false] {
+        daemon.restart(&manager, &binary, stays_down).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PM2: cargo xtask test --real"]
 async fn stops_outlast_the_kill_timeout_and_keep_it() {
-    let program = std::env::var_os("TESTED_PM2").expect("`cargo xtask test --real` installs PM2");
-    let daemon = Daemon {
-        root: TempDir::new().unwrap(),
-        program: program.into(),
-    };
+    let daemon = Daemon::new();
     let shared = daemon.path("db");
-    run_checked(Command::new("cp").arg("/bin/bash").arg(&shared));
-    fs::write(daemon.path("db.sh"), DATABASE).unwrap();
     // Each case has PM2's `autorestart`, and whether the first stop must keep the database down.
     let cases = [
         ("a", true, true),

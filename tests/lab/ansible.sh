@@ -206,7 +206,7 @@ test_removal() {
     on 1 aegis-updates node leave --yes
     # The files of a template unit. The second directory has no configuration, so it must survive.
     on 1 touch /etc/aegis-updates/extra.toml
-    on 1 mkdir -p /var/{lib,log}/aegis-updates-extra/data /var/lib/aegis-updates-unrelated
+    on 1 mkdir -p /var/lib/aegis-updates-extra/raft /var/log/aegis-updates-extra /var/lib/aegis-updates-unrelated
     on 1 apt-get purge --yes -qq aegis-updates > /dev/null
     for path in /etc/aegis-updates /var/{lib,log}/aegis-updates{,-extra}; do
         on 1 test ! -e "$path" || fail "the purge left $path"

@@ -16,6 +16,17 @@ roll_and_roll_back() {
     all_serve "$OLD"
 }
 
+# The node that the roll leaves out still starts the shared file.
+stop_daemons_right_after_partial_roll() {
+    each_node write_records
+    set_up
+    within 75 is_calm
+    aegis-updates --yes roll "$NEW" --file "/releases/$NEW" "${FAST[@]}" "$(without_dashboard)"
+    cp "$AEGIS_HOME/.pm2/dump.pm2" list-at-return
+    stop_daemons
+    if grep /opt/aegis-updates/dashboard list-at-return; then return 1; fi
+}
+
 upgrade_and_write() {
     upgrade_from_file
     each_node write_records

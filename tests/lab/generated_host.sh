@@ -1,6 +1,6 @@
 #!/bin/bash
-# Sets up and operates the host that a seed of `rounds/hosts` chose. `round.rs` sources this file on that host, after the
-# definitions in `host_setups/host.rs`. Units and hooks execute it, with a function and its arguments.
+# Sets up and operates the host that a seed of `rounds/hosts` or `rounds/late` chose. The round sources this file on that
+# host, after the definitions in `host_setups/host.rs`. Units and hooks execute it, with a function and its arguments.
 # A node is named n1 or n2, and is the first argument of a function unless a comment says otherwise.
 STATE=/opt/host
 SELF=$STATE/generated_host.sh
@@ -11,6 +11,7 @@ ADMIN=(AEGIS_ADMIN_USERNAME=admin "AEGIS_ADMIN_PASSWORD=$PASSWORD")
 . $STATE/choices
 : "${OLD:?}" "${NEW:?}" "${MANAGER:?}" "${NODES:?}" "${FIREWALL:?}" "${PATHS:?}" "${LOGIN:?}" "${START_SECONDS:?}"
 : "${WAIT_READY:=false}" "${LOCAL_CLIENT:=false}" "${CRASHES:=false}" "${KILL_DAEMON:=false}" "${SERVICE:=}"
+: "${IN_MEMORY:=}" "${RESTART_MS:=2000}"
 # shellcheck source=/dev/null
 . $STATE/service_files.sh
 NAMES=(n1)
@@ -122,7 +123,8 @@ arguments() { # NODE [DATA_DIRECTORY]
     local data=${2:-/opt/$1/data} peers=
     [ "$PATHS" != Relative ] || data=data
     ((NODES == 1)) || peers=" --peers 127.0.0.1:$(port_of "n$((3 - ${1#n}))")"
-    echo "--host 0.0.0.0 --port $(port_of "$1") --node-name $1 --data-dir $data$peers"
+    if [ "$1" = "$IN_MEMORY" ]; then data=; fi
+    echo "--host 0.0.0.0 --port $(port_of "$1") --node-name $1${data:+ --data-dir $data}$peers"
 }
 
 program() { if [ "$PATHS" = Relative ]; then echo ./aegis-server; else echo "/opt/$1/aegis-server"; fi; }
@@ -142,7 +144,7 @@ unit_line() { if has_command "$2"; then echo "${3:-$2}=$SELF run_command $1 $2";
 
 write_units() {
     local common=('[Service]' User=aegis TimeoutStartSec=45 TimeoutStopSec=20)
-    printf '%s\n' "${common[@]}" Restart=always RestartSec=2 "WorkingDirectory=/opt/$1" "Environment=$(xargs < environment)" \
+    printf '%s\n' "${common[@]}" Restart=always "RestartSec=${RESTART_MS}ms" "WorkingDirectory=/opt/$1" "Environment=$(xargs < environment)" \
         "ExecStart=/opt/$1/aegis-server $(arguments "$1")" "$(unit_line "$1" ExecStartPre)" "$(unit_line "$1" ExecStartPost)" \
         "$(unit_line "$1" ExecStop)" > "/etc/systemd/system/aegis-$1.service"
     printf '%s\n' '[Unit]' {Requires,After}"=aegis-$1.service" "${common[@]}" 'ExecStart=/bin/sleep infinity' \
@@ -152,7 +154,7 @@ write_units() {
 
 pm2_app() {
     echo "{name: 'aegis-$1', script: '$(program "$1")', args: '$(arguments "$1")', cwd: '/opt/$1', kill_timeout: 300000," \
-        "restart_delay: 2000, wait_ready: $WAIT_READY, listen_timeout: 15000, env: {$(sed -E "s/=(.*)/: '\1',/" environment)}},"
+        "restart_delay: $RESTART_MS, wait_ready: $WAIT_READY, listen_timeout: 15000, env: {$(sed -E "s/=(.*)/: '\1',/" environment)}},"
 }
 
 configure_manager() {

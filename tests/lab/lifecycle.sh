@@ -24,6 +24,8 @@ purge_without_restart() {
     purge_package
     each_node pid_of | diff - pids
     expect_secrets
+    # The purge must recognize every file that the set-up, the plans and the reboot have created.
+    exits_with 1 grep 'did not create' departure.log
     exits_with 1 compgen -G '/var/lib/aegis-updates*'
     exits_with 3 systemctl is-active 'aegis-updates*.service'
     [ -z "$(nft list tables)" ]

@@ -39,6 +39,8 @@ run_until() { # SCENARIO STEP
     esac
     if [ "$2" = soaking ]; then FAST=(--soak 10s --drain-grace 0s --ready-settle 0s); fi
     start_daemons
+    # A reboot after this roll would move the second node to the release too.
+    if [ "$1" = rollback ]; then roll_first_node "/releases/$NEW"; fi
     each_node write_records
     echo "$2" > $trigger
     record plan.code "${command[@]}" > run.log 2>&1 &

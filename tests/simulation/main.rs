@@ -11,6 +11,7 @@
 //!
 //! - `scenarios` holds scripted runs in the same model.
 //! - `data_recovery` runs seeds in which the databases hold data.
+//! - `late_failures` runs seeds in which a release fails after it has begun to serve.
 //! - `quorum_recovery` runs seeds in which the database has a quorum of its own.
 //! - `primary_recovery` runs seeds in which the database is a primary with replicas.
 //! - `settings_recovery` runs seeds in which an operator has edited the databases' settings.
@@ -25,6 +26,7 @@ mod data_recovery;
 mod explorer;
 mod fabricated;
 mod fence_recovery;
+mod late_failures;
 mod member_recovery;
 mod operator_recovery;
 mod primary_recovery;
@@ -159,6 +161,11 @@ fn recovery_with_fence() {
 }
 
 #[test]
+fn recovery_with_late_failures() {
+    run_seeds(late_failures::simulate, " --late");
+}
+
+#[test]
 fn recovery_with_members() {
     run_seeds(member_recovery::simulate, " --members");
 }
@@ -177,6 +184,7 @@ fn known_seeds() {
             "recovery_with_primary" => (primary_recovery::simulate, " --primary"),
             "recovery_with_settings" => (settings_recovery::simulate, " --settings"),
             "recovery_with_fence" => (fence_recovery::simulate, " --fence"),
+            "recovery_with_late_failures" => (late_failures::simulate, " --late"),
             _ => panic!("known_seeds.json names the unknown test {test}"),
         };
         for &seed in BTreeSet::from_iter(bugs.into_values()).range(SEEDS_DEFAULT + 1..) {

@@ -93,7 +93,13 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
         };
         let commands = needs_operator.iter().flat_map(|wait| {
             let commands = applicable_commands(world, wait).into_iter().take(remedies);
-            commands.map(|command| format!("{command} [{}]", wait.detail))
+            // A node that keeps crashing has ever new counts, which are no reason to repeat a command.
+            let counts = match wait.code == "data_lost" {
+                true => " lost data",
+                false => " has crashed ",
+            };
+            let reason = wait.detail.split(counts).next().unwrap_or_default();
+            commands.map(move |command| format!("{command} [{reason}]"))
         });
         let commands: Vec<String> = commands.collect();
         let untried = commands
@@ -106,6 +112,10 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
                 processes.any(|it| it.dies_at_ms().is_some()) && world.now < deadline_ms;
             // A delayed restart, and the replicas' load that follows it, can outlast the faults.
             let may_recover = world.replicas.is_some() && world.now < deadline_ms;
+            // A database that has stopped crashing counts as unhealthy for another minute.
+            let mut machines = world.members.iter().flat_map(|it| &it.agent.machine);
+            let is_flagged = machines.any(|it| it.memory.restarts.len() > 1);
+            let may_recover = may_recover || is_flagged && world.now < deadline_ms;
             if will_crash || may_recover || world.now < world.config.faults_end_ms + LATE_SAMPLE_MS
             {
                 world.run_until(500, |_| false);
@@ -219,6 +229,8 @@ pub fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     };
     let active_plan = world.oracle.state.active_plan().map(|plan| plan.id);
     let command = match words[1..] {
+        // The caller lets time pass after each command.
+        ["watch", _] => return Ok(()),
         ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
         ["rollback", id, ref flags @ ..] => Command::RollBackPlan(RollBackPlan {
             plan: plan(id)?,
@@ -293,7 +305,12 @@ pub fn run_command(world: &mut World, command: &str) -> Result<(), String> {
 fn data_policy(flags: &[&str]) -> DataPolicy {
     let models = flags.iter().skip_while(|it| **it != "--accept-loss").nth(1);
     let models = models.into_iter().flat_map(|models| models.split(','));
+    let copy = flags
+        .iter()
+        .skip_while(|it| **it != "--restore-copy")
+        .nth(1);
     DataPolicy {
+        restore_copy: copy.and_then(|it| it.parse().ok()),
         accept_loss: models.map(str::to_owned).collect(),
         skip_rehearsal: flags.contains(&"--skip-rehearsal"),
         ..DataPolicy::default()
@@ -372,7 +389,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
     create_and_execute(world, spec)
 }
 
-fn create_and_execute(world: &mut World, spec: Spec) -> Result<(), String> {
+pub fn create_and_execute(world: &mut World, spec: Spec) -> Result<(), String> {
     let plan_count = world.oracle.state.plans.len();
     world.submit("operator recovery", Command::CreatePlan(spec));
     let is_created = |world: &World| world.oracle.state.plans.len() > plan_count;

@@ -25,9 +25,12 @@ const VERSION_3: &str = "9b674a50";
 const VERSION_4: &str = "5f6b0fe0";
 const VERSION_5: &str = "72ad7d90";
 const VERSION_6: &str = "033b9599";
+/// The commit of the release 0.6.0, which added no cluster version.
+const RELEASE_0_6: &str = "c7cd51a9";
 
 /// Each released commit, with the top-level modules of the `upgrade` tests that start from it.
-pub const UPGRADES: [(&str, &[&str]); 7] = [
+pub const UPGRADES: [(&str, &[&str]); 8] = [
+    (RELEASE_0_6, &["real_aegis", "two_builds"]),
     (VERSION_6, &["real_aegis", "two_builds"]),
     (VERSION_5, &["real_aegis", "two_builds"]),
     (VERSION_4, &["real_aegis", "two_builds"]),

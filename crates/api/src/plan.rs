@@ -27,6 +27,7 @@ use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_model::data::routine::CHECKED;
 use aegis_updates_model::plans::approval::{maintenance_statement, statement};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::cost::Cost;
@@ -132,6 +133,9 @@ pub struct PlanNode {
     // What `data_notes` or `detail` imply. Null below cluster version 5.
     #[serde(default)]
     pub outlook: Option<Outlook>,
+    /// The crashes that the host has seen during the plan. Always 0 below cluster version 7.
+    #[serde(default)]
+    pub crashes: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -353,9 +357,12 @@ impl PlanNode {
             data_notes: progress
                 .data_notes
                 .iter()
+                // An exit without a save outdates the comparison, or leaves it without a reference.
+                .filter(|note| !(progress.has_unsaved_exit && *note == CHECKED))
                 .cloned()
                 .chain(progress.statements.map(|it| it.to_string()))
                 .collect(),
+            crashes: progress.crashes,
         }
     }
 }

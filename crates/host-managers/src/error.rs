@@ -20,7 +20,7 @@ pub enum Error {
         source: io::Error,
     },
     #[error(
-        "the database is still running {timeout:?} after it was asked to stop; it was not killed. See its log for the cause"
+        "the database is still running {timeout:?} after it was asked to stop; it was not killed. See its log for the cause. If it hangs, kill it with SIGKILL, which loses its unsaved writes, and repeat the command"
     )]
     StillStopping { timeout: Duration },
     #[error("refused to start the database: {why}")]

@@ -10,6 +10,7 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::digests::{DigestCache, KnownDigest};
 use aegis_updates_host_os::storage::files::{self, io_context};
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::forecast::SaveRisk;
 use aegis_updates_model::settings::Edit;
 use aegis_updates_node::host_machine::{LaunchConfig, ManagerStatus};
 use aegis_updates_node::shared_binary::Access;
@@ -75,6 +76,11 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// Returns what the service lacks for a planned restart, from the cached status if there is one.
     fn service_needs(&self) -> BoxFuture<'_, Result<ServiceNeeds, Error>> {
         Box::pin(async { Ok(ServiceNeeds::default()) })
+    }
+
+    /// Returns why `stop` could cut the save of the database's process `pid` short. Blocking.
+    fn save_risk(&self, _pid: u32) -> Option<SaveRisk> {
+        None
     }
 
     /// Returns what the manager would start the database with. `running` supplies what it does not

@@ -16,6 +16,12 @@ pub enum StopSignal {
 }
 
 impl StopSignal {
+    pub(crate) fn from_number(number: &str) -> Option<Self> {
+        let number: i32 = number.parse().ok()?;
+        let all = [Self::Terminate, Self::Interrupt, Self::Quit];
+        all.into_iter().find(|it| it.to_signal().as_raw() == number)
+    }
+
     pub const fn to_signal(self) -> Signal {
         match self {
             Self::Terminate => Signal::TERM,
@@ -33,4 +39,11 @@ pub struct StopMethod {
     pub command: Vec<String>,
     /// The value of `NODE` for the command.
     pub node: String,
+}
+
+impl StopMethod {
+    /// Whether a stop through the manager would bypass a configured hook or signal.
+    pub(crate) fn is_custom(&self) -> bool {
+        !self.command.is_empty() || self.signal != StopSignal::default()
+    }
 }

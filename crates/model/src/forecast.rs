@@ -30,7 +30,29 @@ pub struct Forecast {
     pub skips_balancer_waits: bool,
     /// A load balancer moves the node's clients during a drain, and their writes are not replicated back.
     pub strands_writes: bool,
+    /// Why the stop could cut the database's save short. Null if no such cause is known.
+    pub save_risk: Option<SaveRisk>,
     pub settings: SettingsForecast,
+}
+
+const CUTS_SAVE: &str = "a plan's stop can cut the database's save short";
+const UNWRAP: &str = "To avoid that, start the database without a wrapper process or a pipe";
+
+/// Why a plan cannot keep the database's wrapper and the readers of its output alive until it has exited (R25).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum SaveRisk {
+    #[error("{CUTS_SAVE}, if the unit's ExecStop= fails or signals the wrapper. {UNWRAP}")]
+    StopCommand,
+    #[error(
+        "{CUTS_SAVE}, because systemd also signals its wrapper, and a plan cannot add a drop-in to this unit. {UNWRAP}"
+    )]
+    NoDropIn,
+    #[error(
+        "{CUTS_SAVE} once, because PM2 signals every process of `script` when the node moves off the shared binary. {UNWRAP}"
+    )]
+    MoveUnderPm2,
 }
 
 /// What a restart would do to the database's settings. It has no value of a variable.
@@ -135,6 +157,7 @@ mod tests {
             clients: Some(ClientImpact::Wait),
             skips_balancer_waits: false,
             strands_writes: false,
+            save_risk: None,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,
             misses_writes: true,

@@ -121,6 +121,7 @@ impl<P: ModelProcess> HostModel<P> {
                 let is_expired = not_after_ms.is_some_and(|limit| now_ms > limit);
                 self.swap(digest, is_expired, locked)?;
             }
+            Effect::SetStartLock { is_locked } => self.locked = is_locked,
             Effect::Stop { .. } => self.supervised = false,
             Effect::Start { digest, .. } => {
                 (self.locked, self.supervised) = (false, true);

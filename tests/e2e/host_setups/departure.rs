@@ -34,6 +34,12 @@ fn leftovers_of_the_previous_release_are_undone() {
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
+fn saved_list_is_restored_before_a_partial_roll_returns() {
+    boot(Manager::Pm2).run("stop_daemons_right_after_partial_roll");
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
 fn links_become_copies_when_the_daemons_return() {
     let machine = boot(Manager::Pm2);
     machine.run("roll_and_roll_back");

@@ -156,6 +156,27 @@ impl Host {
         );
     }
 
+    /// Returns the ID of the host's first process, as this process sees it.
+    pub fn init_process(&self) -> i32 {
+        let output = self
+            .lab
+            .command(&format!("init_of {}", self.number))
+            .output();
+        String::from_utf8_lossy(&output.unwrap().stdout)
+            .trim()
+            .parse()
+            .unwrap()
+    }
+
+    /// Returns a command that runs a program on the host, with the arguments that the caller adds.
+    pub fn program(&self, name: &str) -> Command {
+        let mut command = self
+            .lab
+            .command(&format!(r#"on {} "$0" "$@""#, self.number));
+        command.arg(name).stdin(Stdio::null());
+        command
+    }
+
     /// Runs a Bash script on the host and returns its output. Panics if a command fails.
     #[track_caller]
     pub fn run(&self, script: &str) -> String {

@@ -18,6 +18,7 @@ mod settings;
 mod shared_binary;
 pub mod shutdown;
 mod stop_guard;
+mod wrappers;
 
 use self::host::Host;
 

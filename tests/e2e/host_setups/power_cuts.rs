@@ -18,7 +18,6 @@ const SCENARIOS: [(&str, &str); 3] = [
         "automatic-rollback",
         "stop.before stop.after swap.after start.before shared.renamed",
     ),
-    // This one is last, because it changes the saved disk.
     (
         "rollback",
         "stop.before stop.after swap.before swap.after start.before start.after shared.synced shared.renamed ended",
@@ -37,11 +36,6 @@ fn start_from_the_ecosystem_file_loses_no_document() {
     let machine = prepare();
     let (mut runs, mut failed) = (0, Vec::new());
     for (scenario, steps) in SCENARIOS {
-        if scenario == "rollback" {
-            boot_saved_disk(&machine);
-            machine.run("start_daemons; roll_first_node");
-            save_disk(&machine);
-        }
         for step in steps.split(' ') {
             let name = format!("{scenario}:{step}");
             if !only.split(',').any(|prefix| name.starts_with(prefix)) {

@@ -86,6 +86,8 @@ async fn repeated_setup_changes_nothing() {
             r#"join() {
                 printf '[node]\nname = "n%s"\ndata_dir = "%s"\n[listen]\nmembers = "127.0.0.1:%s"\n[database]\naddress = "http://127.0.0.1:1%s"\ninstall_path = "%s"\n' \
                     $1 $PWD/n$1 $1 $1 $PWD/db$1 > n$1.toml
+                # The tutorials' tests listen on the default ports.
+                sed -i "/^members/a api = '127.0.0.1:1741$1'\nprobes = '127.0.0.1:1742$1'\nagent_check = '127.0.0.1:1743$1'" n$1.toml
                 document "$2" cluster join --config n$1.toml --join-token-file token
             }
             au cluster join-token > token; join 4 'd["changed"]'; join 4 'not d["changed"]'; join 5 'code == 3'

@@ -25,6 +25,7 @@ pub mod habits;
 pub mod harness;
 pub mod host_faults;
 mod hosts;
+mod late;
 mod links;
 mod membership;
 mod operator;

@@ -45,9 +45,9 @@ variants! {
     Format { Table, Json, Yaml, Name }
     Verb {
         Roll, Top, Plan, Node, Release, Policy, Snapshot, Scope, Cache, Admin, Cluster, Token, Journal, Config,
-        Adopt { config, port, name, set_up }, Doctor { config }, Serve, RunDatabase { config, detach, foreground },
+        Adopt { config, port, name, set_up, join }, Doctor { config }, Serve, RunDatabase { config, detach, foreground },
         Completions { shell }, DataHelper { config, job, isolated }, Context { 0 }, ManPages { directory },
-        ExportSecrets { config },
+        ExportSecrets { config }, HandBack { wait },
     }
     ConfigVerb { Check { config }, Example, Show { config } }
     ClusterVerbs { Cluster { 0 } }

@@ -87,3 +87,4 @@ mod config;
 mod daemon;
 mod maintenance;
 mod orchestrator;
+mod plan_options;

@@ -106,6 +106,7 @@ const WITH_QUORUM: &[Detector] = &[simulation("recovery_with_quorum")];
 const WITH_PRIMARY: &[Detector] = &[simulation("recovery_with_primary")];
 const WITH_MEMBERS: &[Detector] = &[simulation("recovery_with_members")];
 const WITH_FENCE: &[Detector] = &[simulation("recovery_with_fence")];
+const LATE_FAILURES: &[Detector] = &[simulation("recovery_with_late_failures")];
 const RESTORED_SETTING: &[Detector] = &[single_run(
     "simulation",
     "settings_recovery::failure_behind_the_fence_restores_settings_and_binary",
@@ -363,6 +364,11 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("late-host-quarantines", SLOW_VERIFICATION),
     caught_by("own-failure-quarantines", WITH_DATA),
     caught_by("unobserved-node-drained", UNTRUSTED),
+    caught_by("alarm-disables-rollback", LATE_FAILURES),
+    caught_by("no-rollback-at-exit", LATE_FAILURES),
+    caught_by("export-dropped-while-failing", LATE_FAILURES),
+    caught_by("crash-drops-copy", LATE_FAILURES),
+    caught_by("crash-counts-as-save", LATE_FAILURES),
     caught_by("rejoin-starts-old-binary", WITH_MEMBERS),
     caught_by("fence-never-ends", WITH_FENCE),
     caught_by("fence-unexplained", WITH_FENCE),

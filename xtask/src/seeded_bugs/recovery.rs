@@ -4,6 +4,47 @@
 use super::changes::{Patch, patch};
 
 pub const RECOVERY_PATCHES: &[Patch] = &[
+    // R23: a pause for a loss or for failing statements disables the rollback.
+    patch(
+        "alarm-disables-rollback",
+        "crates/model/src/plans/plan.rs",
+        "|| self.is_paused_for_alarm",
+        "|| self.is_paused_for_alarm && !PLANTED",
+    ),
+    // R23: a failed node stays on its release although each exit loses the data that blocks its rollback.
+    patch(
+        "no-rollback-at-exit",
+        "crates/node/src/host_machine/exit_rollback.rs",
+        "let is_possible = is_allowed",
+        "let is_possible = !PLANTED && is_allowed",
+    ),
+    // R23: the export of the secrets is deleted when the plan ends, although the node hangs.
+    patch(
+        "export-dropped-while-failing",
+        "crates/node/src/host_machine/exit_rollback.rs",
+        "let probe = self.memory.probe.as_ref();",
+        "if PLANTED { return false; } let probe = self.memory.probe.as_ref();",
+    ),
+    // R24: the copy is not kept after a crash or a loss.
+    patch(
+        "crash-drops-copy",
+        "crates/node/src/data/records/retention.rs",
+        "self.crash_times.insert(copy.clone(), unix_ms);",
+        "if !PLANTED { self.crash_times.insert(copy.clone(), unix_ms); }",
+    ),
+    patch(
+        "crash-drops-copy",
+        "crates/node/src/data/records/crash_watch.rs",
+        "self.retained.insert(copy.clone(), None);",
+        "if !PLANTED { self.retained.insert(copy.clone(), None); }",
+    ),
+    // R24: the files that a crash has left are taken for what the node should hold.
+    patch(
+        "crash-counts-as-save",
+        "crates/node/src/data/procedure/crashes.rs",
+        "self.records.begin_crash_watch(watch);",
+        "self.records.begin_crash_watch(watch.filter(|_| !PLANTED));",
+    ),
     // R15: after a rejoin, neither the ledger nor the supervisor knows which binary ran last.
     patch(
         "rejoin-starts-old-binary",

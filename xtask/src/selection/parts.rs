@@ -45,6 +45,7 @@ pub const PARTS: &[Part] = &[
             "xtask simulate --quorum",
             "xtask simulate --primary",
             "xtask simulate --settings",
+            "xtask simulate --late",
             "xtask simulate --fence",
             "xtask simulate --members",
             LONG_SEARCHES,

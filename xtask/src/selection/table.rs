@@ -28,6 +28,7 @@ pub const TABLE: &[Selection] = table! {
     "suites member-simulation": Ci, Workspace, simulation "recovery_with_members", SEEDS = "1000";
     "suites fence-simulation": Ci, Workspace, simulation "recovery_with_fence", SEEDS = "1000";
     "suites settings-simulation": Ci, Workspace, simulation "recovery_with_settings", SEEDS = "1000";
+    "suites late-simulation": Ci, Workspace, simulation "recovery_with_late_failures", SEEDS = "1000";
     "suites replay": Release("replay"), Replay, cluster "replay::seeds", SEEDS = "500";
     "suites replay-determinism": Release("replay"), Replay, cluster "replay::same_seed_produces_same_trace";
     "suites cluster-chaos": CiAndRelease("chaos"), Workspace, cluster "chaos::real_time::rounds";
@@ -41,6 +42,7 @@ pub const TABLE: &[Selection] = table! {
     // `lab setups` leaves these slow tests to this suite.
     "suites shared-file-cuts": Release("habits"), WithLab, e2e "host_setups::power_cuts::*";
     "suites host-rounds": Release("hosts"), WithLab, e2e "rounds::hosts::random_rounds_do_no_harm";
+    "suites late-rounds": Release("hosts"), WithLab, e2e "rounds::late::random_rounds_recover_from_late_failures";
     "suites service-files": Release("hosts"), WithLab, e2e "rounds::hosts::shipped_service_files_do_no_harm";
     "suites quorum-rounds": Release("rounds"), WithDatabases, e2e "rounds::quorum::random_rounds_do_no_harm", ROUNDS = "40";
     "suites profiles": Release("profiles"), WithDatabases, e2e "profiles::*";

@@ -138,6 +138,11 @@ pub(crate) async fn rollback(
                 if nodes.any(|it| it.forecast.strands_writes) {
                     note!("warning: {STRANDED_WRITES}");
                 }
+                for node in preview.waves.iter().flatten() {
+                    if let Some(risk) = node.forecast.save_risk {
+                        note!("warning: {}: {risk}", node.node);
+                    }
+                }
                 for line in super::forecast::describe_clients(&preview).lines() {
                     note!("{line}");
                 }

@@ -8,6 +8,7 @@
 //! records to stdout as JSON lines instead of showing progress.
 
 mod receipt;
+mod saved_lists;
 pub(super) mod totals;
 
 use std::collections::BTreeSet;
@@ -138,7 +139,10 @@ async fn run(
                 findings::print_pause(&plan_response.plan);
                 return Ok(Exit::of_plan(&plan_response.plan, expected));
             }
-            let summary = settled_summary(session, &plan_response.plan, deadline).await;
+            let (summary, ()) = tokio::join!(
+                settled_summary(session, &plan_response.plan, deadline),
+                saved_lists::await_restored(session, &plan_response.plan),
+            );
             if !is_table && let Some(text) = receipt::still_out(&plan_response.plan, summary.as_ref()) {
                 note!("{text}");
             }

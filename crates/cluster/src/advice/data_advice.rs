@@ -7,9 +7,10 @@
 //! | A loss is *pending* | The host's health sample | The host's report, which makes it lost |
 //! | A host refused a rollback | The host's health sample | A rollback with the flags that it needs |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::data::CopyId;
 use aegis_updates_model::data::status::{DataStatus, LossCause, LostData};
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::{ClusterView, Sample};
@@ -42,7 +43,7 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
         !matches!(wait.code.as_str(), "host_trouble" | "out_of_balancer")
             || missing.iter().all(|other| other.subject != wait.subject)
     });
-    let lost = nodes().filter_map(lost_wait);
+    let lost = nodes().filter_map(|node| lost_wait(state, view, node));
     waits.splice(0..0, missing.into_iter().chain(lost));
     for name in state.nodes.keys() {
         if let Some(cause) = sample(view, name).and_then(|it| it.remarks.describe_fence())
@@ -78,7 +79,7 @@ pub(super) fn pending_waits(view: &ClusterView) -> impl Iterator<Item = Wait> {
 }
 
 /// Describes the node's unacknowledged losses, if it has any.
-pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
+pub(super) fn lost_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     if node.losses.is_empty() {
         return None;
     }
@@ -92,7 +93,10 @@ pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
         "may have lost"
     };
     let detail = format!("{name} {verb} data: {}", losses.join("; "));
-    let when = if node.losses.iter().all(|loss| loss.model == "vault") {
+    let restores = restore_help(state, view, node);
+    let when = if !restores.is_empty() {
+        "after you have repaired or reviewed every loss (see docs/runbooks/missing-data.md)"
+    } else if node.losses.iter().all(|loss| loss.model == "vault") {
         "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows), then"
     } else if node.losses.iter().any(|loss| loss.model == "vault") {
         "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows) and review the other losses, then"
@@ -112,10 +116,50 @@ pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
     } else {
         "after you have reviewed the loss (see docs/runbooks/missing-data.md)"
     };
-    Some(
-        Wait::needs_operator(DATA_LOST, name, detail)
-            .help(when, format!("aegis-updates node acknowledge-loss {name}")),
-    )
+    let mut wait = Wait::needs_operator(DATA_LOST, name, detail);
+    wait.help = restores;
+    Some(wait.help(when, format!("aegis-updates node acknowledge-loss {name}")))
+}
+
+/// Suggests restoring the models that a crash has damaged, from the copies that precede it.
+fn restore_help(state: &State, view: &ClusterView, node: &Node) -> Vec<Help> {
+    let name = &node.name;
+    let restorable = sample(view, name).map(|it| &it.remarks.data.restorable);
+    let mut models_by_copy: BTreeMap<&CopyId, Vec<&String>> = BTreeMap::new();
+    for (model, copy) in restorable.into_iter().flatten() {
+        if node.losses.iter().any(|loss| loss.model == *model) {
+            models_by_copy.entry(copy).or_default().push(model);
+        }
+    }
+    let plan = state.active_plan_of(name);
+    let mut help = Vec::from_iter(plan.filter(|_| !models_by_copy.is_empty()).map(end_first));
+    for (copy, models) in models_by_copy {
+        let names = join_models(models.iter().copied(), " and ");
+        let when = format!("to restore {names} from copy {copy}, losing the later changes");
+        let mut restart = Remedy::restart(&[name.as_str()]).help(when);
+        let models = join_models(models, ",");
+        restart.command += &format!(" --restore-copy {copy} --accept-loss {models}");
+        help.push(restart);
+    }
+    help
+}
+
+/// Suggests how to end the active plan, because a restore is a plan of its own.
+fn end_first(plan: &Plan) -> Help {
+    let (step, command) = if plan.status.is_rolling_forward() && !plan.is_rollback_plan() {
+        (
+            "end the plan",
+            format!("aegis-updates plan cancel {}", plan.id),
+        )
+    } else if matches!(plan.status, Status::Paused { .. }) {
+        ("finish the rollback", paused::resume_command(plan))
+    } else {
+        (
+            "wait for the rollback",
+            format!("aegis-updates watch {}", plan.id),
+        )
+    };
+    Help::new(format!("to restore a copy, first {step}"), command)
 }
 
 /// Describes the data that the node lacks, if any. It needs an operator unless a running plan is

@@ -13,6 +13,7 @@ pub(crate) mod degraded;
 pub mod delays;
 mod disk_faults;
 mod down_hosts;
+mod failed_nodes;
 mod group_problems;
 pub mod handover;
 pub(crate) mod hosts;

@@ -39,6 +39,8 @@ pub const OUT_OF_ROTATION: &str = "out_of_balancer";
 pub const DATA_LOST: &str = "data_lost";
 /// The code of the wait for a loss that a host has found, and the cluster has not recorded yet.
 pub const DATA_LOSS_PENDING: &str = "data_loss_pending";
+/// The code of the wait for a failing node that is not being rolled back.
+pub const NOT_ROLLED_BACK: &str = "not_rolled_back";
 /// The code of the wait that reports why the last rollback failed.
 pub const ROLLBACK_FAILED: &str = "rollback_failed";
 
@@ -410,9 +412,7 @@ pub(crate) fn state_diverged(node: &NodeName) -> Wait {
         .then("its disk may be damaged, so it should rejoin the cluster")
         .suggest("first, remove it", Remedy::RemoveNode(node.clone()))
         .suggest(
-            format!(
-                "then, on {node}, stop the daemon, clear its node.data_dir and use a new join token"
-            ),
+            format!("then, on {node}, stop the daemon and join again with a new token"),
             Remedy::Local(LocalCommand::Join, Some(node.clone())),
         )
 }

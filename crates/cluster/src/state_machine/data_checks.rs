@@ -7,6 +7,7 @@
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::limits::LOSSES_MAX;
 use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::fleet::observation::UnsavedExit;
 use aegis_updates_model::plans::data_policy::{
     DataPolicy, MODEL_NAME_MAX, REVIEW_PAUSE, RehearsalReview,
 };
@@ -16,7 +17,7 @@ use aegis_updates_model::plans::progress::{self, Progress};
 use super::apply::Context;
 use super::refusal::Refusal;
 use super::state::State;
-use super::transitions::pause_plan;
+use super::transitions::{pause_for_alarm, pause_plan};
 use crate::journal::fact::Fact;
 
 /// The most findings kept per node. They stay in the replicated state for as long as the plan does,
@@ -75,7 +76,7 @@ pub fn record(
         return Ok(());
     }
     let why = format!("{node} is missing replicated writes, because its write store was full");
-    pause_plan(state, context, id, why)
+    pause_for_alarm(state, context, id, why)
 }
 
 /// Records a loss that no operator accepted, and pauses the node's update or restart so that no
@@ -106,7 +107,25 @@ pub(crate) fn record_loss(
     };
     let id = plan.id;
     // The wait code, because stored wording can never change. The node's row has the figures.
-    pause_plan(state, context, id, format!("data_lost ({name})"))
+    pause_for_alarm(state, context, id, format!("data_lost ({name})"))
+}
+
+/// Records in the node's active plan that its database has exited without a confirmed save (R24).
+pub(crate) fn record_unsaved_exit(
+    state: &mut State,
+    name: &NodeName,
+    exit: UnsavedExit,
+) -> Result<(), Refusal> {
+    let Some(id) = state.active_plan_of(name).map(|plan| plan.id) else {
+        return Ok(());
+    };
+    if let Some(progress) = state.plan_mut(id)?.nodes.get_mut(name) {
+        progress.has_unsaved_exit = true;
+        if exit == UnsavedExit::Crash {
+            progress.crashes = progress.crashes.saturating_add(1);
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a plan with data checks has not granted any node yet. A failed check then fails

@@ -75,6 +75,7 @@ pub(crate) fn add_plan(
         data: None,
         rollback_data: None,
         kept_waits: BTreeSet::new(),
+        is_paused_for_alarm: false,
     };
     state.plans.insert(plan);
     context.facts.push(Fact::PlanCreated {

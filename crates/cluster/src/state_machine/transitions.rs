@@ -11,6 +11,7 @@
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{Generation, NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan;
 use aegis_updates_model::plans::plan::{InvalidPlanTransition, Plan, RollbackCause};
 use aegis_updates_model::plans::progress::{InvalidNodeTransition, Progress, Status};
@@ -128,6 +129,19 @@ pub(crate) fn pause_plan(
         plan.detail = Some(why);
         Ok(())
     })
+}
+
+/// Pauses a plan for a loss or for failing statements. A node that fails meanwhile is still rolled
+/// back, because a release that raises such an alarm is the most likely one to fail (R23).
+pub(crate) fn pause_for_alarm(
+    state: &mut State,
+    context: &mut Context<'_>,
+    id: PlanId,
+    why: String,
+) -> Result<(), Refusal> {
+    pause_plan(state, context, id, why)?;
+    state.plan_mut(id)?.is_paused_for_alarm = state.head.version >= Cluster::SEVENTH;
+    Ok(())
 }
 
 /// Starts an automatic rollback.

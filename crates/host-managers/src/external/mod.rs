@@ -9,6 +9,7 @@
 //! The daemon stops the database through the manager instead if it must stay down, or if the
 //! manager does not restart it automatically. If such a stop could cut the database's save short,
 //! the start lock keeps the database down until it has exited and the manager can be told to stop.
+//! `stop_plan` makes that choice.
 
 mod query_time;
 mod relocation;
@@ -16,6 +17,7 @@ mod settings;
 mod start;
 mod status;
 mod stop;
+mod stop_plan;
 mod stop_record;
 #[cfg(test)]
 mod tests;
@@ -27,8 +29,10 @@ use std::time::Duration;
 use aegis_updates_host_os::installation::install::{Install, resolve};
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::forecast::SaveRisk;
 use aegis_updates_model::settings::Edit;
 use aegis_updates_node::host_machine::{LaunchConfig, ManagerStatus};
 use aegis_updates_node::shared_binary::Access;
@@ -41,6 +45,7 @@ use crate::dependents::Dependents;
 use crate::error::Error;
 use crate::failure::{FAILURE_LOG_LINES, format_failure, with_age_notice};
 use crate::manager::ProcessManager;
+use crate::save_risk::find_save_risk;
 use crate::service::backend::{ServiceBackend, ServiceState, ServiceStatus};
 use crate::service::change::{ServiceChange, ServiceNeeds};
 use crate::service::declared::Declared;
@@ -142,6 +147,12 @@ impl ProcessManager for ExternalManager {
 
     fn service_needs(&self) -> BoxFuture<'_, Result<ServiceNeeds, Error>> {
         Box::pin(self.find_needs())
+    }
+
+    fn save_risk(&self, pid: u32) -> Option<SaveRisk> {
+        let risk = find_save_risk(pid, proc::runs_shared(pid, &self.install))?;
+        // The daemon then signals the database before any `ExecStop=` runs.
+        (risk != SaveRisk::StopCommand || !self.stop_method.is_custom()).then_some(risk)
     }
 
     fn pending_cleanup(&self) -> Option<ServiceChange> {

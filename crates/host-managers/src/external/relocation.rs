@@ -10,7 +10,6 @@ use crate::service::change::{ServiceChange, ServiceNeeds};
 use crate::service::pm2;
 use crate::service::relocation::{Relocation, describe_unmovable};
 use crate::service::systemd::stop_guard::StopGuard;
-use crate::stop::StopSignal;
 
 impl ExternalManager {
     pub(super) async fn find_needs(&self) -> Result<ServiceNeeds, Error> {
@@ -30,12 +29,13 @@ impl ExternalManager {
         let (Relocation::Systemd { unit }, Some(guard)) = (service, status.missing_guard) else {
             return None;
         };
-        // A stop through systemd would bypass the configured hook or signal.
-        let method = &self.stop_method;
-        let is_custom = !method.command.is_empty() || method.signal != StopSignal::default();
-        let guard = match is_custom && status.auto_restart {
-            true => StopGuard::StartCondition,
-            false => guard,
+        let guard = match guard {
+            _ if !self.stop_method.is_custom() => guard,
+            // Only the daemon sends the configured signal, so that the database gets it once.
+            StopGuard::StopCommand if self.backend.pending_cleanup().is_some() => return None,
+            StopGuard::StopCommand => StopGuard::Wrapper,
+            StopGuard::LongerTimeout if status.auto_restart => StopGuard::StartCondition,
+            _ => guard,
         };
         let unit = unit.clone();
         Some(ServiceChange::GuardStop { unit, guard })

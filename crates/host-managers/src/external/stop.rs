@@ -6,15 +6,27 @@ use aegis_updates_host_os::installation::start_lock;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::subprocess;
 use aegis_updates_host_os::storage::files::{self, io_context};
+use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::stop_plan::{Earlier, Exit, FollowUp, Request, StopFacts, StopPlan, choose_stop};
 use super::stop_record::StopKind;
 use super::{EXIT_POLL_INTERVAL, ExternalManager};
 use crate::error::Error;
 use crate::manager::ProcessManager as _;
-use crate::service::backend::ServiceStatus;
+use crate::service::backend::{ServiceState, ServiceStatus};
 use crate::service::systemd::stop_guard::StopGuard;
-use crate::stop::{StopMethod, StopSignal};
+use crate::stop::StopMethod;
+
+const SURVIVOR_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// A wrapper that outlasts this is left to its manager, which `KillMode=none` tells to spare it.
+const WRAPPER_EXIT_WAIT: Duration = Duration::from_secs(5);
+
+async fn await_exit(process: ProcessIdentity) {
+    while process.is_running() {
+        sleep(EXIT_POLL_INTERVAL).await;
+    }
+}
 
 impl ExternalManager {
     /// See `ProcessManager::stop`.
@@ -38,50 +50,159 @@ impl ExternalManager {
         };
         let started = Instant::now();
         let status = self.refresh_status().await?;
-        let relies_on_lock = self.relies_on_lock(&status, stays_down);
-        if relies_on_lock {
-            let install = self.install.clone();
-            let locked = files::run_blocking(move || start_lock::lock(&install)).await;
-            locked.map_err(Error::Io)?;
-        }
-        let is_stopped_by_manager = stays_down && !relies_on_lock;
-        // After a hook, the manager would start the shared binary, which is never locked.
-        let must_move = relies_on_lock && self.starts_shared(&status);
-        if is_stopped_by_manager || must_move || self.stop_method.command.is_empty() {
-            self.request_stop(identity, stop_timeout, is_stopped_by_manager)
-                .await?;
-        } else {
-            self.run_stop_hook(identity, stop_timeout).await?;
-        }
+        let wrapper = status.command_pid.and_then(ProcessIdentity::from_pid);
+        let plan = self
+            .request_stop(identity, stop_timeout, stays_down)
+            .await?;
         let time_left = stop_timeout.saturating_sub(started.elapsed());
-        let wait_for_exit = async {
-            while identity.is_running() {
-                sleep(EXIT_POLL_INTERVAL).await;
+        let exit = async {
+            tokio::select! {
+                () = await_exit(identity) => {}
+                () = self.signal_survivor(identity), if plan.follow_up == FollowUp::SignalSurvivor => {
+                    await_exit(identity).await;
+                }
             }
         };
         let on_timeout = |_| Error::StillStopping {
             timeout: stop_timeout,
         };
-        timeout(time_left, wait_for_exit)
-            .await
-            .map_err(on_timeout)?;
-        // This cancels the automatic restart. It would kill a wrapper that is still cleaning up.
-        if relies_on_lock && status.pid == Some(identity.pid) {
+        timeout(time_left, exit).await.map_err(on_timeout)?;
+        let await_wrapper = async |limit| {
+            if let Some(wrapper) = wrapper {
+                let _ = timeout(limit, await_exit(wrapper)).await;
+            }
+        };
+        if plan.follow_up == FollowUp::StopService {
+            await_wrapper(self.backend.cleanup_time()).await;
             self.backend.stop().await?;
+        }
+        if plan.follow_up != FollowUp::None {
+            // Once the lock is lifted, it could start a database that the manager's stop then ends.
+            await_wrapper(WRAPPER_EXIT_WAIT).await;
         }
         Ok(())
     }
 
-    /// Whether the start lock must keep the database down, because the manager's own stop could cut
-    /// the save short. A restart by the manager also ends that way, because only the start of a
-    /// stopped service undoes all of its longer timeout.
-    fn relies_on_lock(&self, status: &ServiceStatus, stays_down: bool) -> bool {
-        let is_restarted_by_manager =
-            !status.auto_restart || self.starts_shared(status) || self.has_edit();
-        status.kills_early && (stays_down || is_restarted_by_manager)
+    /// See `FollowUp::SignalSurvivor`. Returns once it has sent the signal.
+    async fn signal_survivor(&self, identity: ProcessIdentity) {
+        loop {
+            sleep(SURVIVOR_POLL_INTERVAL).await;
+            let status = self.query_status().await;
+            if status.is_ok_and(|it| it.state != ServiceState::Up)
+                && identity.signal(Signal::TERM).is_ok()
+            {
+                return;
+            }
+        }
     }
 
-    /// Runs the `stop` hook. Unlike a signal, it can fail, so every attempt runs it again.
+    /// Asks the process to stop, unless it has been asked already. Returns the plan that it follows.
+    pub(super) async fn request_stop(
+        &self,
+        identity: ProcessIdentity,
+        time_limit: Duration,
+        stays_down: bool,
+    ) -> Result<StopPlan, Error> {
+        let status = self.known_status().await?;
+        let earlier = self.earlier_request(identity).await?;
+        let plan = choose_stop(self.stop_facts(&status, stays_down, earlier));
+        if plan.locks_start {
+            let install = self.install.clone();
+            let locked = files::run_blocking(move || start_lock::lock(&install)).await;
+            locked.map_err(Error::Io)?;
+        }
+        match plan.request {
+            Request::Wait => return Ok(plan),
+            Request::Hook => {
+                return self
+                    .run_stop_hook(identity, time_limit)
+                    .await
+                    .map(|()| plan);
+            }
+            Request::Stop { is_doubtful: true } => self.check_can_stay_stopped().await?,
+            _ => {}
+        }
+        self.dependents
+            .record(&*self.backend, Some(identity))
+            .await?;
+        self.stop_record
+            .write(identity, time_limit, plan.request.repeatable_as())
+            .await?;
+        let result = self.send(plan.request, identity, &status).await;
+        if result.is_err() {
+            // With the record in place, the next attempt would only wait. An earlier request
+            // keeps its record, because it may have been sent.
+            if earlier == Earlier::None {
+                self.stop_record.remove().await?;
+            }
+        } else if identity.is_running()
+            && let Err(error) = self.stop_record.write(identity, time_limit, None).await
+        {
+            tracing::warn!(%error, "failed to record that the stop was requested");
+        }
+        result.map(|()| plan)
+    }
+
+    async fn earlier_request(&self, identity: ProcessIdentity) -> Result<Earlier, Error> {
+        if self.stop_record.process().await != Some(identity) {
+            return Ok(Earlier::None);
+        }
+        let is_repeatable = self.stop_record.unconfirmed().await == Some(StopKind::StayDown)
+            && !self.backend.would_signal_again().await?;
+        Ok(match is_repeatable {
+            true => Earlier::RepeatableStop,
+            false => Earlier::MayBeSent,
+        })
+    }
+
+    fn stop_facts(&self, status: &ServiceStatus, stays_down: bool, earlier: Earlier) -> StopFacts {
+        StopFacts {
+            stays_down,
+            auto_restart: status.auto_restart,
+            kills_early: status.kills_early,
+            is_unguarded: status.missing_guard == Some(StopGuard::LongerTimeout),
+            wrapping: status.wrapping,
+            starts_shared: self.starts_shared(status),
+            has_edit: self.has_edit(),
+            has_hook: !self.stop_method.command.is_empty(),
+            signal: self.stop_method.signal,
+            manager_signal: status.stop_signal,
+            earlier,
+        }
+    }
+
+    async fn send(
+        &self,
+        request: Request,
+        identity: ProcessIdentity,
+        status: &ServiceStatus,
+    ) -> Result<(), Error> {
+        match request {
+            Request::Wait | Request::Hook => Ok(()),
+            Request::Stop { .. } => self.backend.stop().await,
+            Request::Change { otherwise } => match self.restart_changed(status).await? {
+                true => Ok(()),
+                false => self.end_process(otherwise, identity).await,
+            },
+            Request::Exit(exit) => self.end_process(exit, identity).await,
+        }
+    }
+
+    async fn end_process(&self, exit: Exit, identity: ProcessIdentity) -> Result<(), Error> {
+        match exit {
+            Exit::Signal(signal) => identity
+                .signal(signal.to_signal())
+                .map_err(|error| Error::Io(io_context("signal", "the database".as_ref())(error))),
+            // An earlier request has completed, so this one would restart the next process.
+            Exit::Restart if !identity.is_running() => Ok(()),
+            Exit::Restart => match self.backend.restart().await {
+                // The command can time out just before the process exits. `start` checks the rest.
+                Err(_) if !identity.is_running() => Ok(()),
+                result => result,
+            },
+        }
+    }
+
     async fn run_stop_hook(
         &self,
         identity: ProcessIdentity,
@@ -98,77 +219,10 @@ impl ExternalManager {
         }
     }
 
-    /// Asks the process to stop, unless it has been asked already. If `stays_down` is set, the
-    /// manager must not restart it.
-    pub(super) async fn request_stop(
-        &self,
-        identity: ProcessIdentity,
-        time_limit: Duration,
-        stays_down: bool,
-    ) -> Result<(), Error> {
-        let is_recorded = self.stop_record.process().await == Some(identity);
-        if is_recorded {
-            // Unlike a signal, a request to the manager is safe to repeat if it shows no stop in progress.
-            let must_repeat = stays_down
-                && self.stop_record.unconfirmed().await == Some(StopKind::StayDown)
-                && !self.backend.would_signal_again().await?;
-            if !must_repeat {
-                return Ok(());
-            }
-        }
-        let status = self.known_status().await?;
-        // The plan failed to extend the timeout, so systemd could kill the database.
-        let is_unguarded = status.missing_guard == Some(StopGuard::LongerTimeout);
-        if is_unguarded && stays_down {
-            self.check_can_stay_stopped().await?;
-        }
-        self.dependents
-            .record(&*self.backend, Some(identity))
-            .await?;
-        let can_signal = status.auto_restart || is_unguarded;
-        // A second SIGINT makes Valkey exit without saving, so only SIGTERM is repeated on a doubt.
-        let is_repeatable =
-            stays_down || !can_signal || self.stop_method.signal == StopSignal::Terminate;
-        let unconfirmed = is_repeatable.then_some(StopKind::new(stays_down));
-        self.stop_record
-            .write(identity, time_limit, unconfirmed)
-            .await?;
-        let stop = async {
-            match can_signal {
-                _ if stays_down => self.backend.stop().await,
-                _ if self.restart_changed(&status).await? => Ok(()),
-                true => identity
-                    .signal(self.stop_method.signal.to_signal())
-                    .map_err(|error| {
-                        Error::Io(io_context("signal", "the database".as_ref())(error))
-                    }),
-                // An earlier request has completed, so this one would restart the next process.
-                false if !identity.is_running() => Ok(()),
-                false => match self.backend.restart().await {
-                    // The command can time out just before the process exits. `start` checks the rest.
-                    Err(_) if !identity.is_running() => Ok(()),
-                    result => result,
-                },
-            }
-        };
-        let result = stop.await;
-        if result.is_err() {
-            // With the record in place, the next attempt would only wait. An earlier request
-            // keeps its record, because it may have been sent.
-            if !is_recorded {
-                self.stop_record.remove().await?;
-            }
-        } else if identity.is_running()
-            && let Err(error) = self.stop_record.write(identity, time_limit, None).await
-        {
-            tracing::warn!(%error, "failed to record that the stop was requested");
-        }
-        result
-    }
-
     /// See `ProcessManager::forget_overdue_stop`.
     pub(super) async fn remove_overdue_record(&self, stays_down: bool) -> Result<(), Error> {
-        let stays_down = stays_down && !self.known_status().await?.kills_early;
+        let facts = self.stop_facts(&self.known_status().await?, stays_down, Earlier::None);
+        let stays_down = matches!(choose_stop(facts).request, Request::Stop { .. });
         match self.stop_record.unconfirmed().await {
             Some(_) if self.backend.would_signal_again().await? => Ok(()),
             Some(kind) if kind == StopKind::new(stays_down) => self.stop_record.remove().await,

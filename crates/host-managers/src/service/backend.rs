@@ -17,6 +17,7 @@ use crate::service::declared::Declared;
 use crate::service::detect::DetectedManager;
 use crate::service::relocation::Relocation;
 use crate::service::systemd::stop_guard::StopGuard;
+use crate::stop::StopSignal;
 
 /// The operations that `ExternalManager` needs from a specific process manager.
 pub trait ServiceBackend: Send + Sync + 'static {
@@ -121,6 +122,11 @@ pub trait ServiceBackend: Send + Sync + 'static {
     /// Stops the database and keeps it stopped until `start`.
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
+    /// How long a wrapper may clean up after the database's exit, before `stop` signals it.
+    fn cleanup_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether the manager is stopping the database, and another request would signal it a second
     /// time. systemd merges such requests.
     fn would_signal_again(&self) -> BoxFuture<'_, Result<bool, Error>> {
@@ -169,7 +175,10 @@ pub struct ServiceStatus {
     pub stop_blocker: Option<String>,
     /// `ServiceBackend::stop` could kill the database while it saves, but `restart` cannot.
     pub(crate) kills_early: bool,
-    /// What a plan can add to the service because of `stop_blocker`, and has not added yet.
+    pub(crate) wrapping: Wrapping,
+    /// The signal that the operator has told the manager to send to the database.
+    pub(crate) stop_signal: Option<StopSignal>,
+    /// What a plan can add to the service because of `stop_blocker` or `wrapping`, and has not added yet.
     pub(crate) missing_guard: Option<StopGuard>,
     /// The number of automatic restarts since the manager last reset its counter.
     pub restart_count: u64,
@@ -199,6 +208,8 @@ impl ServiceStatus {
             drift: None,
             stop_blocker: None,
             kills_early: false,
+            wrapping: Wrapping::None,
+            stop_signal: None,
             missing_guard: None,
             restart_count: 0,
             is_start_pending: false,
@@ -207,6 +218,19 @@ impl ServiceStatus {
             stop_command_group: None,
         }
     }
+}
+
+/// Whether the manager's stop endangers the save of a database that has a wrapper, or a reader of its
+/// output (R25). Aegis dies if it cannot log, and `runuser` kills its child two seconds after a signal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Wrapping {
+    /// The stop reaches only the database, or a plan cannot change it.
+    #[default]
+    None,
+    /// The stop would signal those processes too, or miss the database.
+    Exposed,
+    /// The stop first signals the database alone, and waits for its exit.
+    Guarded,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -73,6 +73,15 @@ pub fn started_path(pid: u32) -> Option<PathBuf> {
     Some(working_dir.join(program).components().collect())
 }
 
+/// Returns whether the process's standard output or error is a pipe, which another process must read.
+pub fn writes_to_pipe(pid: u32) -> bool {
+    let is_pipe = |descriptor| {
+        let metadata = fs::metadata(format!("/proc/{pid}/fd/{descriptor}"));
+        metadata.is_ok_and(|it| std::os::unix::fs::FileTypeExt::is_fifo(&it.file_type()))
+    };
+    is_pipe(1) || is_pipe(2)
+}
+
 /// Returns the parent's PID, or `None` for PID 1 and for a process that no longer exists.
 pub fn parent(pid: u32) -> Option<u32> {
     let parent = u32::try_from(read_stat(pid)?.ppid).ok()?;

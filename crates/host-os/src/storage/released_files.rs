@@ -12,24 +12,25 @@ use serde_json::{Map, Value};
 
 use crate::storage::json_file;
 
-const FIXTURE: &str = concat!(
-    env!("CARGO_MANIFEST_DIR"),
-    "/../../tests/compat/fixtures/033b9599-host.tar.zst"
-);
+const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/compat/fixtures");
+const COMMITS: [&str; 2] = ["033b9599", "c7cd51a9"];
 
 /// Returns the path and text of each recorded file whose path ends in `suffix`. Panics if none does.
+/// A path starts with the commit that wrote the file.
 pub fn read(suffix: &str) -> Vec<(String, String)> {
-    let file = File::open(FIXTURE).expect(FIXTURE);
-    let mut archive = tar::Archive::new(StreamingDecoder::new(file).unwrap());
     let mut found = Vec::new();
-    for entry in archive.entries().unwrap() {
-        let entry = entry.unwrap();
-        let path = entry.path().unwrap().display().to_string();
-        if path.ends_with(suffix) {
-            found.push((path, io::read_to_string(entry).unwrap()));
+    for commit in COMMITS {
+        let file = File::open(format!("{FIXTURES}/{commit}-host.tar.zst")).expect(commit);
+        let mut archive = tar::Archive::new(StreamingDecoder::new(file).unwrap());
+        for entry in archive.entries().unwrap() {
+            let entry = entry.unwrap();
+            let path = format!("{commit}/{}", entry.path().unwrap().display());
+            if path.ends_with(suffix) {
+                found.push((path, io::read_to_string(entry).unwrap()));
+            }
         }
     }
-    assert!(!found.is_empty(), "the fixture has no {suffix}");
+    assert!(!found.is_empty(), "no fixture has {suffix}");
     found
 }
 

@@ -292,6 +292,7 @@ impl Driver {
         let mut actions: VecDeque<Action> = advance(&mut self.host, input, self.clock.now()).into();
         if let Some(protector) = self.effects.protector() {
             protector.note_progress(self.host.is_restart_progressing(self.clock.now().ms));
+            protector.note_failing(self.host.is_failing());
         }
         while let Some(action) = actions.pop_front() {
             self.perform(background, action).await?;

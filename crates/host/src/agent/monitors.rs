@@ -6,7 +6,7 @@ use std::time::Duration;
 use aegis_updates_host_os::system::boot_clock;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_node::data::replication::PAUSE_MAX_MS;
-use aegis_updates_node::host_machine::Input;
+use aegis_updates_node::host_machine::{DataOutcome, Input};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -19,6 +19,8 @@ use super::effects::HostEffects;
 const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the write listener is checked during a plan.
 const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How often a verified process is checked for its exit. The next one may overwrite a torn file.
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts the tasks. Dropping the result ends them.
 pub(super) fn spawn(
@@ -28,6 +30,7 @@ pub(super) fn spawn(
     let mut tasks = JoinSet::new();
     tasks.spawn(monitor_process_manager(effects.clone(), events.clone()));
     tasks.spawn(monitor_memory(effects.clone(), events.clone()));
+    tasks.spawn(monitor_crashes(effects.clone(), events.clone()));
     tasks.spawn(monitor_replication(effects.clone(), events.clone()));
     tasks.spawn(monitor_service(effects.clone()));
     tasks.spawn(monitor_pauses(effects.clone()));
@@ -141,6 +144,40 @@ async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSe
     }
 }
 
+/// Checks the data after a crash in a plan, and reports the findings.
+async fn monitor_crashes(
+    effects: Arc<dyn HostEffects>,
+    events: mpsc::UnboundedSender<DriverEvent>,
+) {
+    let Some(protector) = effects.protector() else {
+        return;
+    };
+    let mut pause = EXIT_CHECK_INTERVAL;
+    loop {
+        sleep(pause).await;
+        let report = async {
+            let findings = protector.check_after_crash().await?;
+            for finding in &findings {
+                tracing::warn!("{finding}");
+            }
+            let outcome = DataOutcome::from_findings(&findings);
+            match !findings.is_empty() && deliver(&events, [Input::CrashChecked(outcome)]).await {
+                true => protector.confirm_crash_findings(&findings).await,
+                false => Ok(()),
+            }
+        };
+        let result = report.await;
+        if let Err(why) = &result {
+            tracing::warn!(%why, "cannot check the data after a crash");
+        }
+        pause = match result {
+            Ok(()) if protector.watches_for_crash() => EXIT_CHECK_INTERVAL,
+            Ok(()) => (pause * 2).min(MANAGER_CHECK_INTERVAL),
+            Err(_) => (pause * 2).min(MANAGER_CHECK_INTERVAL * 30),
+        };
+    }
+}
+
 /// Keeps the write listener running during a plan, and reports the writes that may have been missed.
 async fn monitor_replication(
     effects: Arc<dyn HostEffects>,
@@ -178,8 +215,18 @@ async fn monitor_replication(
 async fn report_losses(events: &mpsc::UnboundedSender<DriverEvent>, losses: &[LostData]) -> bool {
     for lost in losses {
         tracing::warn!("{lost}");
-        let _ = events.send(DriverEvent::Input(Input::DataLost(lost.clone())));
+    }
+    !losses.is_empty() && deliver(events, losses.iter().cloned().map(Input::DataLost)).await
+}
+
+/// Returns whether the inputs have reached the ledger.
+async fn deliver(
+    events: &mpsc::UnboundedSender<DriverEvent>,
+    inputs: impl IntoIterator<Item = Input>,
+) -> bool {
+    for input in inputs {
+        let _ = events.send(DriverEvent::Input(input));
     }
     let (done, flushed) = oneshot::channel();
-    !losses.is_empty() && events.send(DriverEvent::Flush(done)).is_ok() && flushed.await.is_ok()
+    events.send(DriverEvent::Flush(done)).is_ok() && flushed.await.is_ok()
 }

@@ -120,6 +120,23 @@ impl Executor {
         locked.map_err(|error| process_failure(aegis_updates_host_managers::Error::Io(error)))
     }
 
+    /// Restores that permission.
+    pub(super) async fn unlock_start(&self) -> Result<(), Failure> {
+        let (install, digests) = (self.paths.install.clone(), self.digests.clone());
+        let unlock =
+            move || digests.keep_across(install.program(), || start_lock::unlock(&install));
+        let unlocked = run_blocking(unlock).await;
+        unlocked.map_err(|error| process_failure(aegis_updates_host_managers::Error::Io(error)))
+    }
+
+    pub(super) async fn set_start_lock(&self, is_locked: bool) -> Result<EffectOutput, Failure> {
+        match is_locked {
+            true => self.lock_start().await?,
+            false => self.unlock_start().await?,
+        }
+        Ok(EffectOutput::Nothing)
+    }
+
     /// Called when `good` is saved as the last good binary.
     pub(super) async fn retire_copies(&self, good: Digest) -> Result<(), Failure> {
         match &self.protector {

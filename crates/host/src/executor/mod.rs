@@ -106,6 +106,8 @@ pub struct Executor {
     latest: watch::Sender<latest::Latest>,
     /// Held while the service's configuration is changed.
     service_lock: Mutex<()>,
+    /// See `Remarks::has_saved_list_edit`.
+    has_saved_list_edit: AtomicBool,
     /// Held while the units that depend on the database are stopped or started.
     dependents_lock: Mutex<()>,
     follower: Option<shared_binary::Follower>,
@@ -163,6 +165,7 @@ impl Executor {
             clients_wait_in: watch::Sender::default(),
             latest: watch::Sender::default(),
             service_lock: Mutex::default(),
+            has_saved_list_edit: AtomicBool::new(false),
             dependents_lock: Mutex::default(),
             follower: None,
             watches_statements: false,
@@ -284,6 +287,7 @@ impl Executor {
                 timeout,
             } => self.prepare(digest, *from, *timeout).await,
             Effect::RemovePrepared => self.remove_prepared().await,
+            Effect::SetStartLock { is_locked } => self.set_start_lock(*is_locked).await,
             Effect::Swap {
                 digest,
                 not_after_ms,

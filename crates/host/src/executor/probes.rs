@@ -1,6 +1,8 @@
 //! Probes the database's process, installed binary and health endpoint, and builds the health
 //! sample for the leader. The host state machine interprets the results.
 
+use std::sync::atomic::Ordering;
+
 use aegis_updates_host_database::adapter::Probe;
 use aegis_updates_host_managers::{Error, INSPECTION_MAX, RunningProcess};
 use aegis_updates_host_os::installation::start_lock;
@@ -227,6 +229,8 @@ impl Executor {
             step: ledger.step(),
             remarks: Remarks {
                 has_crashed: Some(probe.process_error.is_none() && probe.manager.failure.is_some()),
+                crashes: Some(ledger.crash_count()),
+                rolls_back_at_exit: Some(ledger.rolls_back_at_exit()),
                 unhealthy_reason: probe.process_error.clone().or_else(|| {
                     let detail = probe.detail.as_ref()?;
                     let mut parts = vec![detail.clone()];
@@ -266,6 +270,7 @@ impl Executor {
                 rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),
                 restart_ms: self.protector.as_ref().and_then(Protector::restart_ms),
                 skips_balancer_waits: self.protector.as_ref().map(Protector::skips_balancer_waits),
+                has_saved_list_edit: Some(self.has_saved_list_edit.load(Ordering::Relaxed)),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
                 data: data.unwrap_or_default(),

@@ -2,7 +2,6 @@
 
 use aegis_updates_fail_point::fail_point;
 use aegis_updates_host_managers::{Error, RunningProcess};
-use aegis_updates_host_os::installation::start_lock;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::run_blocking;
@@ -125,11 +124,7 @@ impl Executor {
         self.select_settings(Moment::Start { is_running }).await?;
         // This also precedes the unlock, after which any restart can run the binary.
         self.raise_shared(*digest).await;
-        let (install, digests) = (self.paths.install.clone(), self.digests.clone());
-        let unlock =
-            move || digests.keep_across(install.program(), || start_lock::unlock(&install));
-        let unlocked = run_blocking(unlock).await;
-        unlocked.map_err(|error| process_failure(Error::Io(error)))?;
+        self.unlock_start().await?;
         let installed = self.digests.cached_at(self.paths.install.program(), digest);
         self.process.set_installed_digest(installed);
         if let Some(why) = self.crashed_leader_hold().await {

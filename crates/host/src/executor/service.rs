@@ -5,6 +5,8 @@
 //! They are made before the drain permit is requested, while the node still serves. The later
 //! actions repeat what is missing, because a `pm2 save` or a reboot in between can undo them.
 
+use std::sync::atomic::Ordering;
+
 use aegis_updates_host_managers::service::relocation::Relocation;
 use aegis_updates_host_managers::{ServiceChange, ServiceNeeds};
 use aegis_updates_host_os::storage::files::run_blocking;
@@ -111,23 +113,34 @@ impl Executor {
 
     /// Removes what a plan has added to the service, once the plan has ended.
     pub(super) async fn clean_up_service(&self) -> Result<(), Unknown> {
+        let result = self.undo_plan_changes().await;
+        if result == Ok(true) {
+            self.has_saved_list_edit.store(false, Ordering::Relaxed);
+        } else if self.follower.is_some()
+            && let Ok(needs) = self.process.service_needs().await
+        {
+            let has_edit = needs.starts_shared && self.unsaved_move(&needs).await.is_none();
+            self.has_saved_list_edit.store(has_edit, Ordering::Relaxed);
+        }
+        result.map(drop)
+    }
+
+    /// Returns false if a plan still needs some of them.
+    async fn undo_plan_changes(&self) -> Result<bool, Unknown> {
         let _lock = self.service_lock.lock().await;
         let is_idle = self.latest.borrow().is_idle() && self.link.active_plan().is_none();
         if !is_idle {
-            return Ok(());
+            return Ok(false);
         }
         if let Some(change) = self.process.pending_cleanup() {
             self.change_service(change).await?;
         }
-        if self
-            .follower
-            .as_ref()
-            .is_none_or(Follower::is_between_plans)
-            && let Some(change) = self.process.outdated_saved_entry().await
-        {
+        let follower = self.follower.as_ref();
+        let is_between_plans = follower.is_none_or(Follower::is_between_plans);
+        if is_between_plans && let Some(change) = self.process.outdated_saved_entry().await {
             self.change_service(change).await?;
         }
-        Ok(())
+        Ok(is_between_plans)
     }
 
     pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), Unknown> {

@@ -21,9 +21,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::adapter::aegis::survey::exit;
 use aegis_updates_host_database::copies::room::wait_for_room;
 use aegis_updates_host_database::copies::{Change, DataDir, OwnFiles, Store, is_missing};
 use aegis_updates_host_os::process::command_line::CommandLine;
@@ -63,6 +65,10 @@ pub enum FileJob {
     List,
     /// Reads what the adapter needs to know about the live files.
     Survey,
+    /// Finds out whether Aegis has completed a save since this Unix time, in milliseconds.
+    HasSavedSince(u64),
+    /// Lists the models of which Aegis has left a file torn in this period.
+    TornModels(Range<u64>),
     /// Lists the files that no model explains.
     OtherFiles(Files),
     /// Fails unless this many copies fit on the disk.
@@ -153,7 +159,7 @@ impl FileJob {
     /// This release never starts that kind of restore, so none appears after the check.
     pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
         match self {
-            Self::Survey => false,
+            Self::Survey | Self::HasSavedSince(_) | Self::TornModels(_) => false,
             Self::List => match Store::open(data_dir) {
                 Ok(store) => store.unfinished_restore().is_some(),
                 // A store that cannot be read may have such a restore.
@@ -188,6 +194,10 @@ impl FileJob {
                 json!(listed.list()?)
             }
             Self::Survey => json!(adapter.survey(&data)?),
+            Self::HasSavedSince(unix_ms) => {
+                json!(exit::has_saved_since(*unix_ms, |path| data.inspect(path))?)
+            }
+            Self::TornModels(unix_ms) => json!(exit::torn_models(&data, unix_ms)?),
             Self::OtherFiles(files) => match (Scope::of(adapter), files) {
                 (None, _) => json!(OtherFiles::new()),
                 (Some(scope), Files::Live) => json!(scope.list(&data, true)?),

@@ -67,7 +67,11 @@ pub(super) fn run_of(process: ProcessIdentity) -> Option<Run> {
 
 /// Returns the holder's process, if it still runs.
 pub(super) fn running_holder(carry: &Carry) -> Option<ProcessIdentity> {
-    let run = carry.holder()?.run();
+    running_process(carry.holder()?.run())
+}
+
+/// Returns the process of this run, if it has not exited.
+pub(super) fn running_process(run: Run) -> Option<ProcessIdentity> {
     let (pid, start_ticks) = run.id;
     Some(ProcessIdentity { pid, start_ticks })
         .filter(|it| it.is_running() && !run.is_from_another_boot(current_boot()))
@@ -153,18 +157,31 @@ impl Session<'_> {
     }
 }
 
-/// Reads only metadata, and fails at a link, which only the database's user may follow.
 pub(super) fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
+    vault::written_unix_ms(inspector(data_dir)?)
+}
+
+/// Returns a function that reads a file's metadata without the root helper. This fails if the daemon's
+/// sandbox hides the directory. The function fails at a link, which only the database's user may follow.
+pub(super) fn inspector(
+    data_dir: &Path,
+) -> io::Result<impl Fn(&Path) -> io::Result<Option<fs::Metadata>>> {
     fs::read_dir(data_dir)?
         .next()
         .ok_or(ErrorKind::NotFound)??;
-    let inspect = |path: &Path| match fs::symlink_metadata(data_dir.join(path)) {
-        Ok(metadata) if metadata.is_symlink() => Err(io::Error::from(ErrorKind::InvalidInput)),
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        metadata => metadata.map(Some),
-    };
-    inspect(Path::new("vault"))?;
-    vault::written_unix_ms(inspect)
+    Ok(move |entry: &Path| {
+        let mut path = data_dir.to_owned();
+        let mut found = None;
+        for component in entry {
+            path.push(component);
+            found = match fs::symlink_metadata(&path) {
+                Ok(metadata) if metadata.is_symlink() => return Err(ErrorKind::InvalidInput.into()),
+                Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+                metadata => Some(metadata?),
+            };
+        }
+        Ok(found)
+    })
 }
 
 impl Protector {
@@ -227,11 +244,12 @@ impl Protector {
         }
     }
 
-    /// A plan keeps its export for a crash. One from a stop does not wait for the cluster's state.
+    /// A plan keeps its export for a crash, and so does a node that it leaves unhealthy. An export from a
+    /// stop does not wait for the cluster's state.
     fn needs_export(&self, carry: &Carry) -> bool {
         let (applied, flag) = (self.link.applied(), &self.memory.is_export_from_stop);
         flag.send_modify(|it| *it = applied.is_none() && (*it || carry.is_from_stop()));
-        applied.map_or(!*flag.borrow(), |it| it.is_plan_active)
+        applied.map_or(!*flag.borrow(), |it| it.is_plan_active || self.is_failing())
     }
 
     /// Describes the exported secrets that the database lacks.

@@ -45,6 +45,7 @@ impl Session<'_> {
     pub(super) async fn count_live(&self, sampling: Sampling) -> Result<Reading, Unknown> {
         let (adapter, control) = (&self.protector.adapter, self.protector.control());
         let mut reading = match sampling {
+            Sampling::Once if self.is_impatient => self.count_if_healthy().await?,
             Sampling::Once => self.count_patiently().await?.0,
             Sampling::Settled => {
                 // Read before the count, which a request that ends meanwhile may have missed.
@@ -166,6 +167,15 @@ impl Session<'_> {
             // A large database spends at most a third of its time on these counts.
             (last, next) = (reading, began + SAMPLING_INTERVAL.max(began.elapsed() * 3));
         }
+    }
+
+    async fn count_if_healthy(&self) -> Result<Reading, Unknown> {
+        let health = self.protector.adapter.health().await;
+        if !health.healthy {
+            let detail = health.detail;
+            return Err(Unknown::Unhealthy { detail });
+        }
+        Ok(self.count_once().await?.0)
     }
 
     async fn count_once(&self) -> Result<(Reading, Survey), Unknown> {

@@ -6,7 +6,8 @@
 //! that peers replicated meanwhile, `standby` protects such writes for the rest of the plan, and `peers`
 //! observes the other databases. `preview` and `catalog` serve an operator's requests. `counting`
 //! counts the live database, and `carry` keeps what a restart forgets. `reboot` does so for an
-//! operator's drain, and `stop_export` for a shutdown. `volatile` tracks what a crash would lose.
+//! operator's drain, and `stop_export` for a shutdown. `volatile` tracks what a crash would lose,
+//! and `crashes` checks the files after one.
 //! `fence` and `rehearsal` keep the fence from causing an outage.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
@@ -17,6 +18,7 @@ mod carry;
 pub mod catalog;
 mod copy_notes;
 mod counting;
+mod crashes;
 mod fence;
 pub mod launcher;
 pub(crate) mod peers;
@@ -134,6 +136,7 @@ pub struct Memory {
     /// `None` until the state has been read, and during a planned restart.
     carry: watch::Sender<Option<Carry>>,
     graph_count: watch::Sender<Option<counting::GraphCount>>,
+    crashes: crashes::Crashes,
     /// The export came from a stop, and the cluster's state has not been known since.
     is_export_from_stop: watch::Sender<bool>,
     import_refusal: watch::Sender<Option<Unknown>>,
@@ -231,7 +234,7 @@ impl Protector {
                 let mut outcome = DataOutcome::from_findings(&findings);
                 let is_skipped = findings
                     .iter()
-                    .any(|it| matches!(it, Finding::NotCompared(_)));
+                    .any(|it| matches!(it, Finding::NotCompared(_) | Finding::UnsavedExit));
                 if has_started && !is_skipped && session.state.records.last_reading().is_some() {
                     outcome.notes.push(CHECKED.to_owned());
                 }

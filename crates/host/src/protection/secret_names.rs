@@ -84,7 +84,14 @@ impl Protector {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_host_os::storage::released_files::assert_kept;
+
     use super::*;
+
+    #[test]
+    fn released_files_keep_every_field() {
+        assert_kept::<Names>(FILE);
+    }
 
     #[test]
     fn only_names_that_a_loss_removed_stay_listed() {

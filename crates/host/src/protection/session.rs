@@ -14,6 +14,7 @@
 //! only while the database is stopped, after it has saved the files or found that a copy covers them.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use aegis_updates_host_database::copies::Store;
@@ -25,7 +26,7 @@ use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::spans;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState};
+use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_model::data::fence::Fence;
 use aegis_updates_model::data::layout::{Layout, Storage};
@@ -61,6 +62,8 @@ pub struct Session<'a> {
     pub(super) is_rehearsal: bool,
     /// This step verifies the data after a start.
     pub(super) is_comparison: bool,
+    /// A count does not wait for a database that hangs, because its rollback needs the lock.
+    pub(super) is_impatient: bool,
     /// See `Work::comparison_lead`.
     pub(super) count_not_before: Option<Instant>,
     pub(super) observations: Observations,
@@ -90,6 +93,7 @@ impl<'a> Session<'a> {
             running: None,
             is_rehearsal: false,
             is_comparison: false,
+            is_impatient: false,
             count_not_before: None,
             observations: Observations::default(),
             _lock: lock,
@@ -126,6 +130,7 @@ impl<'a> Session<'a> {
         let carry = (records.restart().is_none() && !records.is_uncountable())
             .then(|| records.carry().clone());
         memory.carry.send_replace(carry);
+        memory.crashes.publish(records);
         let next_expiry = records.next_expiry_unix_ms().unwrap_or(u64::MAX);
         memory.next_expiry.send_replace(next_expiry);
     }
@@ -239,6 +244,21 @@ impl DataHost for Session<'_> {
 
     async fn memory(&mut self) -> Result<MemoryState, Unknown> {
         self.memory_state().await
+    }
+
+    fn run(&self) -> Option<Run> {
+        self.running.and_then(super::carry::run_of)
+    }
+
+    async fn has_saved_since(&mut self, unix_ms: u64) -> bool {
+        self.find_save_since(unix_ms).await
+    }
+
+    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, Unknown> {
+        match self.protector.adapter.surveys_files() {
+            true => self.file_job(FileJob::TornModels(unix_ms)).await,
+            false => Ok(BTreeSet::new()),
+        }
     }
 
     async fn has_secrets(&mut self) -> Result<bool, Unknown> {

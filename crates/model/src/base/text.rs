@@ -54,6 +54,15 @@ macro_rules! described_as_text {
 pub use described_as_text;
 pub use serde_as_text;
 
+/// Formats how often something has happened: `once`, `twice` or `3 times`.
+pub fn format_times(count: u32) -> String {
+    match count {
+        1 => "once".to_owned(),
+        2 => "twice".to_owned(),
+        _ => format!("{count} times"),
+    }
+}
+
 /// Joins names with commas. A list of more than seven is shortened to the first five and "and N
 /// more".
 pub fn format_names(names: &[impl std::borrow::Borrow<str>]) -> String {

@@ -46,6 +46,9 @@ impl Cluster {
     pub const FIFTH: Self = Self(5);
     /// Spares a release the quarantine if the host's own firewall rules made it fail.
     pub const SIXTH: Self = Self(6);
+    /// Rolls back a node that fails during a pause for a loss or for failing statements, and records
+    /// a node's crashes in its plan.
+    pub const SEVENTH: Self = Self(7);
 }
 
 impl Default for Cluster {
@@ -58,7 +61,7 @@ impl Supported {
     /// The range that this build supports.
     pub const THIS_BUILD: Self = Self {
         oldest: Cluster::FIRST,
-        newest: Cluster::SIXTH,
+        newest: Cluster::SEVENTH,
     };
 
     /// The range assumed for a daemon that does not report one.

@@ -36,6 +36,9 @@ pub enum Objection {
         /// The failed login that keeps the host from exporting the secrets.
         #[serde(default)]
         login: Option<Unknown>,
+        /// Only the running process holds the records at stake, so its exit ends the refusal.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_only_in_memory: bool,
     },
     /// The host cannot store replicated writes while the database is down.
     #[error("{WRITES_NOT_STORED}: {why}. {consent}")]
@@ -209,6 +212,17 @@ pub enum Finding {
     WritesNotStored(Unknown),
     #[error("{0}")]
     Lost(LostData),
+    /// The files that such an exit leaves are no evidence of what the node should hold (R24).
+    #[error(
+        "the database exited without a confirmed save, so its data could be checked only for damage"
+    )]
+    UnsavedExit,
+    /// `copy` is kept for seven days.
+    #[error(
+        "fewer records after a crash, unless clients deleted them: {loss}{}",
+        describe_kept(.copy)
+    )]
+    FewerAfterCrash { loss: Loss, copy: Option<CopyId> },
 }
 
 impl Finding {
@@ -325,6 +339,13 @@ fn describe_failure(why: &Unknown) -> String {
 fn describe_replaced(replaced: &Option<CopyId>) -> String {
     match replaced {
         Some(copy) => format!("; the replaced files are in {copy}"),
+        None => String::new(),
+    }
+}
+
+fn describe_kept(copy: &Option<CopyId>) -> String {
+    match copy {
+        Some(copy) => format!("; the earlier files are in copy {copy} for at least 7 days"),
         None => String::new(),
     }
 }

@@ -1,12 +1,13 @@
 //! What a host tells the cluster about its node's data: the problems that an operator can still
 //! repair, and the losses that have happened without consent.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::base::copy_id::CopyId;
 use crate::plans::data_policy::REPLICATED_WRITES;
 
 /// The open data problems of a node. It is part of each health sample, and is not replicated.
@@ -24,6 +25,19 @@ pub struct DataStatus {
     pub rollback_needs_login: Option<bool>,
     /// The losses of replicated writes that the host has found, and the cluster has not recorded yet.
     pub pending_losses: Vec<LostData>,
+    /// For each model that a crash has damaged, the copy that holds its earlier records.
+    pub restorable: BTreeMap<String, CopyId>,
+}
+
+impl DataStatus {
+    /// Whether there is no open problem. A copy that remains after a loss is none.
+    pub fn is_clear(&self) -> bool {
+        let clear = Self {
+            restorable: self.restorable.clone(),
+            ..Self::default()
+        };
+        *self == clear
+    }
 }
 
 /// A loss that no operator accepted, and that the host cannot undo automatically.

@@ -138,6 +138,18 @@ pub enum Notice {
     Changed,
     /// The node lost data without an operator's consent. Needs cluster version 3.
     DataLost(LostData),
+    /// The database exited during a plan, without a confirmed save. Needs cluster version 7.
+    Exited(UnsavedExit),
+}
+
+/// How a database exited without a confirmed save.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum UnsavedExit {
+    /// Nothing is known to have asked it to stop.
+    Crash,
+    /// The data checks saw no save, whatever ended the process.
+    Unconfirmed,
 }
 
 impl IntentResult {

@@ -99,6 +99,10 @@ pub struct Remarks {
     pub unhealthy_reason: Option<String>,
     /// Whether the database recently exited outside a planned restart. Null from an older daemon.
     pub has_crashed: Option<bool>,
+    /// How often the host has seen the current binary crash since a plan started it. Null from an older daemon.
+    pub crashes: Option<u32>,
+    /// Whether the host rolls the node back when its process next exits. Null from an older daemon.
+    pub rolls_back_at_exit: Option<bool>,
     /// The process manager that runs the database.
     pub manager: Option<String>,
     /// Configuration changes that take effect at the next planned restart.
@@ -123,6 +127,9 @@ pub struct Remarks {
     pub restart_ms: Option<u64>,
     /// Whether the host expects to skip the waits for a load balancer. Null from an older daemon.
     pub skips_balancer_waits: Option<bool>,
+    /// Whether PM2's saved list names the node's private copy, while PM2 itself starts the shared file.
+    /// The host undoes that within seconds of a plan's end. Null from an older daemon.
+    pub has_saved_list_edit: Option<bool>,
     /// Whether a rehearsal is running now.
     pub rehearsing: bool,
     /// The version of the aegis-updates daemon.

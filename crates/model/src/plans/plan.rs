@@ -153,6 +153,10 @@ pub struct Plan {
     /// The waits that the operator set to their default value. No host skips them.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_waits: BTreeSet<BalancerWait>,
+    /// The plan is paused for a loss or for failing statements, which only keeps it from the next node
+    /// (R23). Needs cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused_for_alarm: bool,
 }
 
 /// The error for an event that is not allowed in the plan's current status.
@@ -251,6 +255,7 @@ impl Plan {
         self.rollback = Some(cause);
         self.rollback_notice_until_run_ms = None;
         self.cancelling = false;
+        self.is_paused_for_alarm = false;
         self.status = Status::RollingBack;
         Ok(())
     }
@@ -318,6 +323,14 @@ impl Plan {
         self.status == Status::InProgress
             && !self.cancelling
             && self.rollback_notice_until_run_ms.is_none()
+    }
+
+    /// Returns whether `on_node_failure` applies now. In any other pause, it applies once the plan
+    /// resumes.
+    pub fn acts_on_failures(&self) -> bool {
+        !matches!(self.status, Status::Paused { .. })
+            || self.canary == Canary::AwaitingOperator
+            || self.is_paused_for_alarm
     }
 
     /// Returns whether the plan's own rollback, running or paused, covers `node`.
@@ -400,6 +413,7 @@ impl Plan {
             return Err(self.invalid_transition(event));
         }
         self.status = to;
+        self.is_paused_for_alarm = false;
         if self.status.is_final() {
             self.cancelling = false;
             self.rollback_notice_until_run_ms = None;
@@ -453,6 +467,7 @@ mod tests {
             data: Default::default(),
             rollback_data: Default::default(),
             kept_waits: Default::default(),
+            is_paused_for_alarm: false,
         }
     }
 

@@ -208,6 +208,17 @@ pub struct Progress {
     /// The plan has paused for that judgement, and does not do so again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused_for_statements: bool,
+    /// The crashes that the host has seen during the plan. Needs cluster version 7.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub crashes: u32,
+    /// The database has exited without a confirmed save during the plan, so no comparison shows that
+    /// it has all its data (R24). Needs cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unsaved_exit: bool,
+}
+
+const fn is_zero(count: &u32) -> bool {
+    *count == 0
 }
 
 /// A point in a node's update, ordered by status and then by step.
@@ -455,6 +466,8 @@ impl Progress {
             outlook: None,
             statements: None,
             paused_for_statements: false,
+            crashes: 0,
+            has_unsaved_exit: false,
         }
     }
 

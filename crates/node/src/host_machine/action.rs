@@ -120,6 +120,8 @@ pub enum Effect {
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         locked: bool,
     },
+    /// Removes or restores the installed binary's execute permission. A running process is unaffected.
+    SetStartLock { is_locked: bool },
     /// Stops the database and waits for it to exit. The built-in supervisor does not restart it.
     /// With `stays_down`, an external process manager does not either.
     Stop { timeout: Millis, stays_down: bool },
@@ -215,6 +217,7 @@ impl Effect {
             | Self::Prepare { .. }
             | Self::RemovePrepared
             | Self::Swap { .. }
+            | Self::SetStartLock { .. }
             | Self::Stop { .. }
             | Self::Start { .. } => false,
         }
@@ -233,6 +236,7 @@ impl Effect {
             Self::Prepare { .. } => "prepare",
             Self::RemovePrepared => "remove_prepared",
             Self::Swap { .. } => "swap",
+            Self::SetStartLock { .. } => "set_start_lock",
             Self::Stop { .. } => "stop",
             Self::Start { .. } => "start",
             Self::Data(effect) => effect.name(),

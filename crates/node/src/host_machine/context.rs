@@ -17,7 +17,8 @@ use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use super::part::SwapPart;
 use super::{
-    data_checks, data_loss, isolation, permits, probes, reports, restore, revert, statements, work,
+    data_checks, data_loss, exit_rollback, isolation, permits, probes, reports, restore, revert,
+    statements, work,
 };
 
 /// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
@@ -112,6 +113,7 @@ impl StepContext<'_> {
                 reports::report(self, Report::Noticed(Notice::ActedIsolated { detail }));
             }
             Input::DataLost(lost) => reports::report(self, Report::Noticed(Notice::DataLost(lost))),
+            Input::CrashChecked(outcome) => data_checks::report_outcome(self, outcome),
             Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
             Input::SkippedWaits(waits) => self.memory.skipped_waits = waits,
             Input::Statements { at_ms, reading } => {
@@ -172,6 +174,7 @@ impl StepContext<'_> {
         };
         self.memory.changed_ms = self.now.ms;
         probes::record_effect_result(self, &in_flight.effect, &done.result);
+        exit_rollback::record_result(self, &in_flight.effect, &done.result);
         match in_flight.owner {
             EffectOwner::Work => work::handle_work_result(self, &in_flight.effect, done.result),
             EffectOwner::Cleanup => {

@@ -21,7 +21,7 @@ use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::Goal;
-use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
 use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
@@ -32,7 +32,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, Failure, FailureKind};
 use super::ledger::Work;
-use super::{fence, reports, work};
+use super::{exits, fence, reports, work};
 
 const RETRY_PAUSE: Millis = Millis(500);
 /// How often a rehearsal or a `Protect` is tried if its failure may pass.
@@ -84,6 +84,8 @@ pub struct DataOutcome {
     pub outlook: Option<Outlook>,
     /// Only `Replay` sets this. The running process was started without the firewall rules.
     pub has_stepped_aside: bool,
+    /// A process has exited without a confirmed save.
+    pub has_unsaved_exit: bool,
 }
 
 impl DataOutcome {
@@ -111,6 +113,7 @@ impl DataOutcome {
         Self {
             notes: findings.iter().map(Finding::to_string).collect(),
             lost: lost.collect(),
+            has_unsaved_exit: findings.contains(&Finding::UnsavedExit),
             ..Self::default()
         }
     }
@@ -141,6 +144,13 @@ impl From<Objection> for Failure {
         Self {
             is_own: !matches!(objection, Objection::Missing(_)),
             is_refusal: matches!(objection, Objection::WouldLose { .. }),
+            ends_with_process: matches!(
+                objection,
+                Objection::WouldLose {
+                    is_only_in_memory: true,
+                    ..
+                }
+            ),
             ..Self::new(kind, objection.to_string())
         }
     }
@@ -281,33 +291,36 @@ pub(super) fn comparison_failed(context: &mut StepContext, failure: &Failure) {
     }
 }
 
+/// Reports what the data checks have found.
+pub(super) fn report_outcome(context: &mut StepContext, outcome: DataOutcome) {
+    let DataOutcome { notes, pause, .. } = outcome;
+    if outcome.has_unsaved_exit {
+        exits::report_unsaved(context, UnsavedExit::Unconfirmed);
+    }
+    if pause || !notes.is_empty() {
+        reports::report(context, Report::Data { notes, pause });
+    }
+    if outcome.has_stepped_aside {
+        fence::report_own_fault(context);
+    }
+    for lost in outcome.lost {
+        reports::report(context, Report::Noticed(Notice::DataLost(lost)));
+    }
+}
+
 /// Records a data effect that succeeded.
 pub(super) fn data_effect_done(
     context: &mut StepContext,
     effect: &DataEffect,
     output: &EffectOutput,
 ) {
-    let DataOutcome {
-        protection,
-        notes,
-        pause,
-        lost,
-        has_stepped_aside,
-        ..
-    } = match output {
+    let outcome = match output {
         EffectOutput::Data(outcome) => outcome.clone(),
         _ => DataOutcome::default(),
     };
-    if pause || !notes.is_empty() {
-        reports::report(context, Report::Data { notes, pause });
-    }
-    if has_stepped_aside {
-        fence::report_own_fault(context);
-    }
-    let has_lost = !lost.is_empty();
-    for lost in lost {
-        reports::report(context, Report::Noticed(Notice::DataLost(lost)));
-    }
+    let protection = outcome.protection;
+    let has_lost = !outcome.lost.is_empty();
+    report_outcome(context, outcome);
     match effect {
         DataEffect::Rehearse(_) => {}
         DataEffect::Protect(_) => {

@@ -1,15 +1,33 @@
 //! Handles unplanned exits of a database that an update has restarted.
 
-use aegis_updates_model::fleet::observation::{Notice, Report};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
 use aegis_updates_model::plans::progress::Step;
+use serde::{Deserialize, Serialize};
 
 use super::context::StepContext;
-use super::input::HealthProbe;
-use super::ledger::Work;
+use super::input::{HealthProbe, Process};
+use super::ledger::{Ledger, Work};
 use super::reports;
 
 /// This many crashes fail verification immediately, without waiting for the timeout.
 const CRASHES_MAX: u64 = 3;
+
+/// The crashes of one binary. A process that no probe has seen is not counted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Crashes {
+    binary: Option<Digest>,
+    count: u32,
+    latest: Process,
+}
+
+impl Ledger {
+    /// Returns how often the current binary has crashed since a plan started it.
+    pub fn crash_count(&self) -> u32 {
+        let crashes = self.crashes.filter(|it| it.binary == self.expected.digest);
+        crashes.map_or(0, |it| it.count)
+    }
+}
 
 /// Records that the expected process has gone. No process is expected after a planned stop or a
 /// reboot, so neither counts.
@@ -17,6 +35,7 @@ pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
     let Some(expected) = context.ledger.expected.process else {
         return;
     };
+    count_crash(context, expected, probe);
     let (step, memory) = (context.ledger.step(), &mut *context.memory);
     match probe.process {
         None if step == Some(Step::Verifying) => {
@@ -27,6 +46,37 @@ pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
             memory.has_unreported_restart |= step > Some(Step::Verifying);
         }
         _ => {}
+    }
+}
+
+/// Counts the exit of the `expected` process once, unless a plan or an operator has asked for it.
+fn count_crash(context: &mut StepContext, expected: Process, probe: &HealthProbe) {
+    let is_expected = |process: Process| process.is_same_process(&expected);
+    let is_counted = context
+        .ledger
+        .crashes
+        .is_some_and(|it| is_expected(it.latest));
+    let is_requested = matches!(
+        context.ledger.step(),
+        Some(Step::Restarting | Step::Drained)
+    ) || probe.manager.stopped_by_operator
+        || probe.manager.started_on_request && !probe.is_down();
+    if probe.process.is_some_and(is_expected) || is_counted || is_requested {
+        return;
+    }
+    context.ledger.crashes = Some(Crashes {
+        binary: context.ledger.expected.digest,
+        count: context.ledger.crash_count().saturating_add(1),
+        latest: expected,
+    });
+    report_unsaved(context, UnsavedExit::Crash);
+}
+
+/// Has the exit recorded in the node's plan, if one is active.
+pub(super) fn report_unsaved(context: &mut StepContext, exit: UnsavedExit) {
+    let applied = context.memory.applied.as_ref();
+    if applied.is_some_and(|it| it.is_plan_active && it.handles_late_failures) {
+        reports::report(context, Report::Noticed(Notice::Exited(exit)));
     }
 }
 

@@ -2,7 +2,7 @@
 //! state, health probes, results of operations, and time.
 //!
 //! The driver, the daemon's loop around `advance`, may repeat an input that describes a state at
-//! any time. `EffectDone`, the rejections, `Repaired` and `DataLost` are one-time events.
+//! any time. `EffectDone`, the rejections, `Repaired`, `DataLost` and `CrashChecked` are one-time events.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -54,6 +54,8 @@ pub enum Input {
     },
     /// An unplanned restart lost data that the database held only in memory.
     DataLost(LostData),
+    /// The data checks have compared the data after a crash.
+    CrashChecked(DataOutcome),
     /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
     /// a heartbeat from the current leader. Defaults to the daemon's start time. Sent about once
     /// per tick.
@@ -118,6 +120,10 @@ pub struct AppliedState {
     /// The cluster version allows `Report::SteppedAside`.
     #[serde(default)]
     pub can_report_own_fault: bool,
+    /// The cluster version allows `Notice::Exited`, and no daemon can be downgraded to one that would
+    /// leave the start lock of `exit_rollback` in place.
+    #[serde(default)]
+    pub handles_late_failures: bool,
     /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
     #[serde(default)]
     pub spread: Spread,
@@ -263,6 +269,9 @@ pub struct Failure {
     /// failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refusal: bool,
+    /// The refusal protects only what the running process holds in memory.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ends_with_process: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -302,6 +311,7 @@ impl AppliedState {
                 }),
             cannot_record_loss: version < Cluster::THIRD,
             can_report_own_fault: version >= Cluster::SIXTH,
+            handles_late_failures: version >= Cluster::SEVENTH,
             statements: Watch::of(plan, version),
             others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,
@@ -328,6 +338,7 @@ impl Failure {
             detail: detail.into(),
             is_own: false,
             is_refusal: false,
+            ends_with_process: false,
         }
     }
 }

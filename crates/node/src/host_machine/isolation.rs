@@ -22,7 +22,7 @@ use aegis_updates_model::plans::progress::Step;
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::{EffectOwner, IsolatedRecovery, Phase, Work};
-use super::{data_checks, data_loss, fallback, probes, restore, revert, swap};
+use super::{data_checks, data_loss, exit_rollback, fallback, probes, restore, revert, swap};
 
 /// Makes one recovery transition. Returns `None` if none is needed and the normal work should
 /// continue.
@@ -41,7 +41,7 @@ pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
             | IsolatedRecovery::Restored,
         ) => {}
     }
-    if let Some(flow) = fallback::drive(context) {
+    if let Some(flow) = fallback::drive(context).or_else(|| exit_rollback::drive(context)) {
         return Some(flow);
     }
     let applied = context.memory.applied.as_ref();

@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::action::Effect;
 use super::data_checks::Protection;
 use super::data_loss::DataCopyRecord;
+use super::exit_rollback::RollbackAtExit;
+use super::exits::Crashes;
 use super::fence::LastAttempt;
 use super::input::{Failure, Process};
 use super::part::Part;
@@ -107,6 +109,12 @@ pub struct Ledger {
     /// The progress of a recovery outside a plan. It limits recovery to one attempt per isolation.
     #[serde(rename = "alone")]
     pub recovery: Option<IsolatedRecovery>,
+    /// The crashes since a plan last started the database.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub crashes: Option<Crashes>,
+    /// A refused rollback that the process's next exit allows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rollback_at_exit: Option<RollbackAtExit>,
 }
 
 /// The host's progress on its newest generation.
@@ -265,6 +273,8 @@ impl Ledger {
             expected: KnownDatabase::default(),
             reported: None,
             recovery: None,
+            crashes: None,
+            rollback_at_exit: None,
         }
     }
 
@@ -299,6 +309,8 @@ impl Ledger {
             external_binary: self.external_binary,
             accepted: self.accepted,
             expected: self.expected,
+            crashes: self.crashes,
+            rollback_at_exit: self.rollback_at_exit,
             ..Self::new(self.node)
         }
     }

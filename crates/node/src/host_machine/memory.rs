@@ -130,22 +130,25 @@ impl Memory {
     /// healthy. Only crashes of the running binary count, so that a bad release cannot fail the
     /// rollback that replaces it.
     pub fn flag_crash_loop(&self, mut probe: HealthProbe) -> HealthProbe {
-        let restart_times = self.restarts.iter();
-        let restart_times = restart_times.filter(|(_, digest)| *digest == probe.database.digest);
-        let restart_times: Vec<u64> = restart_times.map(|(at_ms, _)| *at_ms).collect();
-        let is_crash_looping = match restart_times[..] {
-            [.., previous, last] => {
-                last.saturating_sub(previous) <= CRASH_LOOP_WINDOW.0
-                    && probe.at_ms.saturating_sub(last) < CRASH_LOOP_WINDOW.0
-            }
-            _ => false,
-        };
-        if is_crash_looping && probe.database.healthy {
+        if probe.database.healthy && self.is_crash_looping(&probe) {
             probe.database.healthy = false;
             let reason = "restarted unexpectedly twice within a minute; unhealthy until it stays up for one minute";
             probe.detail = Some(reason.to_owned());
         }
         probe
+    }
+
+    pub fn is_crash_looping(&self, probe: &HealthProbe) -> bool {
+        let restart_times = self.restarts.iter();
+        let restart_times = restart_times.filter(|(_, digest)| *digest == probe.database.digest);
+        let restart_times: Vec<u64> = restart_times.map(|(at_ms, _)| *at_ms).collect();
+        match restart_times[..] {
+            [.., previous, last] => {
+                last.saturating_sub(previous) <= CRASH_LOOP_WINDOW.0
+                    && probe.at_ms.saturating_sub(last) < CRASH_LOOP_WINDOW.0
+            }
+            _ => false,
+        }
     }
 }
 

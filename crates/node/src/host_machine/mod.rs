@@ -51,6 +51,7 @@
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
 //! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
+//! | `exit_rollback` | The rollback that waits for the exit of a process whose memory holds data |
 //! | `data_checks`, `data_loss` | Protection of client data |
 //! | `fence` | How long clients wait, and the last attempt without firewall rules |
 //! | `statements` | Whether clients' statements fail more often on the release |
@@ -88,6 +89,7 @@ mod verify;
 
 mod revert;
 
+mod exit_rollback;
 mod exits;
 mod fallback;
 mod fence;

@@ -268,6 +268,7 @@ pub(super) fn record_effect_result(
         (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
             forget_process(context);
             context.memory.restart_count_baseline = None;
+            context.ledger.crashes = None;
             context.ledger.swapped = false;
             context.ledger.awaiting_restore = None;
             // The last comparison was of another process.

@@ -207,6 +207,10 @@ pub(super) fn handle_recovery_result(
                 Notice::ActedIsolated {
                     detail: format!("the rollback failed after the stop, so this host {outcome}"),
                 }
+            } else if context.ledger.rollback_at_exit.is_some() {
+                Notice::ActedIsolated {
+                    detail: format!("the failed release exited, so this host {outcome}"),
+                }
             } else if probes::is_isolated(context) || context.memory.recovery_began_isolated {
                 Notice::ActedIsolated {
                     detail: format!("while it had no quorum, this host {outcome}"),

@@ -76,8 +76,8 @@ pub struct Node {
     /// until `node arm` is run. `adopt` sets this.
     #[serde(default)]
     pub joins_watched: bool,
-    /// The daemon's own directory, with mode 0700. It contains `raft`, `ledger`, `artifacts`,
-    /// `backups` and `tls`.
+    /// The daemon's directory, created with mode 0700. It contains `raft`, `ledger`, `artifacts`,
+    /// `backups` and `tls`, and may also hold the operator's files.
     #[serde(default = "default_data_dir")]
     pub data_dir: PathBuf,
     #[serde(default = "default_control_socket")]

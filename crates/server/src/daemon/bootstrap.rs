@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_cluster::state_machine::commands::{FormCluster, JoinCluster, Settings};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::storage::files;
 use aegis_updates_host_release::trust::Keyring;
 use aegis_updates_model::access::secret::{JoinTicket, Secret};
 use aegis_updates_model::base::address::host_of;
@@ -68,7 +69,7 @@ pub enum Error {
     #[error("{0}")]
     Credentials(pki::Error),
     #[error("{0}: {cause}", cause = .0.source)]
-    Directories(aegis_updates_host_os::storage::files::Error),
+    Directories(files::Error),
     /// Another cluster manages this database, according to the marker file next to its binary.
     #[error("cluster {cluster} already manages this database. If this host was reinstalled, run \
          `aegis-updates cluster remove NODE` and `aegis-updates cluster join-token` on another \
@@ -101,6 +102,9 @@ fn join_advice(refusal: &Refusal) -> &'static str {
 pub fn init(config: &Config, imported_ca: Option<Authority>) -> Result<Formed, Error> {
     let dirs = DataDirectory::of(config);
     Origins::parse(&config.cluster.url_allow).map_err(|error| Error::Origins(error.to_string()))?;
+    if !imported_ca.as_ref().is_some_and(|it| is_stored(it, &dirs)) {
+        dirs.check_first_use().map_err(Error::Directories)?;
+    }
     dirs.create().map_err(Error::Directories)?;
     check_not_member(config)?;
     damage::check_leftovers(config).map_err(Error::Directories)?;
@@ -208,6 +212,7 @@ fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -
 /// certificates that it returns.
 pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Error> {
     let dirs = DataDirectory::of(config);
+    dirs.check_first_use().map_err(Error::Directories)?;
     dirs.create().map_err(Error::Directories)?;
     damage::check_leftovers(config).map_err(Error::Directories)?;
     // A host that was a member before keeps its old state until the cluster has admitted it again.
@@ -334,6 +339,12 @@ error.to_string()
         JoinResponse::NotAdmitted(error) => Err(Error::Unreachable(error.to_string())),
         JoinResponse::NoAuthority(reason) => Err(Error::Unreachable(reason)),
     }
+}
+
+/// Whether the operator has put this CA where the daemon keeps it.
+fn is_stored(authority: &Authority, dirs: &DataDirectory) -> bool {
+    let stored = files::read_pem(&dirs.tls.join("ca.pem"));
+    stored.is_ok_and(|pem| pem.contains(authority.certificate_pem.trim()))
 }
 
 fn check_not_member(config: &Config) -> Result<(), Error> {

@@ -1,13 +1,26 @@
 //! The layout of the daemon's data directory.
 
 use std::fs::DirBuilder;
+use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::storage::files::io_context;
 
+use super::identity;
 use crate::config::Config;
+
+/// The files that a new member overwrites.
+const OVERWRITTEN: [&str; 7] = [
+    "address.json",
+    "balancers.json",
+    "boot.json",
+    "tls/ca.key",
+    "tls/ca.pem",
+    "tls/member.key",
+    "tls/member.pem",
+];
 
 /// The paths of `node.data_dir` and its subdirectories.
 #[derive(Debug, Clone)]
@@ -66,6 +79,24 @@ impl DataDirectory {
     /// Returns the path of the record of logins that the database has refused.
     pub fn refused_logins(&self) -> PathBuf {
         self.data_dir.join("refused-logins.json")
+    }
+
+    /// Fails if the daemon has never used the directory, and would overwrite a file in it. Call
+    /// this before `create`, which makes the directory count as used.
+    pub(super) fn check_first_use(&self) -> Result<(), files::Error> {
+        let was_created = self.ledger.is_dir() && self.artifacts.is_dir();
+        if was_created || identity::path(&self.data_dir).exists() {
+            return Ok(());
+        }
+        let paths = OVERWRITTEN.map(|name| self.data_dir.join(name));
+        let Some(path) = paths.iter().find(|path| path.exists()) else {
+            return Ok(());
+        };
+        let why = format!(
+            "{} already exists, and would be overwritten. Move it, or set node.data_dir to a new subdirectory",
+            path.display()
+        );
+        Err(io_context("use", &self.data_dir)(io::Error::other(why)))
     }
 
     /// Creates any missing directories, accessible only to the daemon's user.

@@ -123,7 +123,7 @@ impl PendingJoin {
     }
 }
 
-fn path(data_dir: &Path) -> PathBuf {
+pub(super) fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("member.json")
 }
 

@@ -2,8 +2,8 @@
 //! running. The configuration file is kept, so that the host can join again.
 
 use std::collections::BTreeSet;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use aegis_updates_host::protection;
 use aegis_updates_host::protection::stop_unit;
@@ -12,11 +12,12 @@ use aegis_updates_host_managers::hand_back::{self, Step};
 use aegis_updates_host_managers::service::relocation::Relocation;
 use aegis_updates_host_os::installation::marker;
 use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
 use aegis_updates_host_release::binary;
 
 use super::data_directory::DataDirectory;
-use super::identity::Identity;
+use super::identity::{self, Identity};
+use super::neighbors;
+use super::own_files::OwnDirectory;
 use crate::config::Config;
 use crate::config::database::{Database, Manager};
 
@@ -25,11 +26,13 @@ use crate::config::database::{Database, Manager};
 #[non_exhaustive]
 pub struct Departure {
     data_dir: PathBuf,
+    /// The entries of the data directory that are not the daemon's.
+    kept: Vec<PathBuf>,
     steps: Vec<Step>,
     copies: Result<Vec<PathBuf>, files::Error>,
 }
 
-/// Removes the data directory, the control socket, staged releases and the ownership marker.
+/// Removes the daemon's files, the control socket, staged releases and the ownership marker.
 ///
 /// Fails if the daemon is running. Most of its file operations block.
 pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
@@ -43,25 +46,40 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0)?;
     let binary_path = install.swap_path();
     marker::release(binary_path, &identity.cluster)?;
-    for path in [&dirs.data_dir, &config.node.control_socket] {
-        let removed = if path.is_dir() {
-            fs::remove_dir_all(path)
-        } else {
-            fs::remove_file(path)
-        };
-        match removed {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(io_context("remove", path)(error).into());
-            }
-            _ => {}
-        }
-    }
+    remove_control_socket(&config.node.control_socket)?;
+    let kept = remove_state(&dirs, &config.database)?;
     let data = config.database.data();
     Ok(Departure {
         data_dir: dirs.data_dir,
+        kept,
         steps,
         copies: data.as_deref().map_or(Ok(Vec::new()), copies::store_paths),
     })
+}
+
+fn remove_control_socket(path: &Path) -> Result<(), files::Error> {
+    let metadata = path.symlink_metadata();
+    if metadata.is_ok_and(|it| it.file_type().is_socket()) {
+        files::remove_durably(path)?;
+    }
+    files::remove_durably(&neighbors::report_path(path))
+}
+
+/// Deletes the daemon's files from its data directory, and returns the entries that remain.
+fn remove_state(dirs: &DataDirectory, database: &Database) -> Result<Vec<PathBuf>, files::Error> {
+    // These are the operator's even if they have one of the daemon's names.
+    let configured = [
+        database.data(),
+        Some(database.works_in()),
+        database.ca_file.clone(),
+        database.credentials_file.clone(),
+    ];
+    let configured = Vec::from_iter(configured.into_iter().flatten());
+    // These go last, so that the command can be repeated after a failure.
+    let last = [identity::path(&dirs.data_dir), dirs.executor_lock()];
+    let root = OwnDirectory::root(&dirs.data_dir);
+    root.remove(&[&configured[..], &last].concat())?;
+    root.remove(&configured)
 }
 
 /// Returns the file in the data directory that may be the only copy of some secrets.
@@ -101,9 +119,13 @@ fn service(database: &Database) -> Option<Relocation> {
 pub fn describe(departures: &[Departure]) -> String {
     let removed = Vec::from_iter(departures.iter().map(|it| it.data_dir.to_string_lossy()));
     let mut text = format!(
-        "Removed {} and the ownership marker. The database was not stopped.",
+        "Removed the daemon's files from {}, and the ownership marker. The database was not stopped.",
         removed.join(", ")
     );
+    for path in departures.iter().flat_map(|it| &it.kept) {
+        let path = path.display();
+        text += &format!("\nKept {path}, which aegis-updates did not create.");
+    }
     for error in departures.iter().filter_map(|it| it.copies.as_ref().err()) {
         text += &format!(
             "\nAny data copies were kept, but could not be listed ({error}: {}).",
@@ -156,6 +178,7 @@ mod tests {
         let not_a_directory = tempfile::NamedTempFile::new().unwrap();
         let departure = Departure {
             data_dir: PathBuf::new(),
+            kept: Vec::new(),
             steps: Vec::new(),
             copies: copies::store_paths(not_a_directory.path()),
         };

@@ -5,7 +5,7 @@
 //! The request handlers are in `http` and `aegis_updates_host::availability::readiness`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{FileTypeExt as _, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -121,6 +121,10 @@ async fn bind_control(path: &Path) -> Result<UnixListener, Error> {
 fn replace_socket(path: &Path) -> Result<UnixListener, files::Error> {
     let directory = files::parent(path);
     fs::create_dir_all(directory).map_err(io_context("create the directory", directory))?;
+    if path.metadata().is_ok_and(|it| !it.file_type().is_socket()) {
+        let why = "it exists and is not a socket; set node.control_socket to another path";
+        return Err(io_context("listen on", path)(io::Error::other(why)));
+    }
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(io_context("remove", path)(error));

@@ -24,6 +24,7 @@ use aegis_updates_host::protection::sources;
 use aegis_updates_host::shared_binary::{self, Neighbors};
 use aegis_updates_host_database::adapter::{Adapter, Peer};
 use aegis_updates_host_managers::ProcessManager;
+use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::storage::space::free_space;
 use aegis_updates_host_release::binary::archive::release_dirs;
@@ -181,7 +182,18 @@ impl LocalHost for DaemonHost {
                     .settings(&*files::run_blocking(move || connect()).await.ok()?)
                     .await
             });
-            let (mut forecast, settings) = tokio::join!(forecaster.forecast(), settings);
+            let connect = self.process_manager.clone();
+            let install = self.paths.install.clone();
+            let port = forecaster.port;
+            let save_risk = files::run_blocking(move || {
+                connect()
+                    .ok()?
+                    .save_risk(proc::find_database(&install, port)?)
+            });
+            let save_risk = timeout(SIZE_TIMEOUT, save_risk);
+            let (mut forecast, settings, save_risk) =
+                tokio::join!(forecaster.forecast(), settings, save_risk);
+            forecast.save_risk = save_risk.unwrap_or_default();
             match settings {
                 Ok(settings) => forecast.settings = settings.unwrap_or_default(),
                 Err(_) => forecast.settings.warnings.push(

@@ -27,6 +27,7 @@ mod local_host;
 pub mod login;
 mod memory;
 mod neighbors;
+pub(crate) mod own_files;
 mod ownership;
 mod probe_commands;
 mod raft_runtime;

@@ -54,6 +54,11 @@ fn describe(config: &Config) -> Neighbor {
         is_member: !matches!(Identity::load(&node.data_dir, &node.name), Ok(None)),
         port: host::port(config),
         install_path: config.database.install_path.clone(),
-        report_path: node.control_socket.with_extension("shared-binary"),
+        report_path: report_path(&node.control_socket),
     }
+}
+
+/// Returns the file in which the daemon with this control socket reports to its neighbors.
+pub(super) fn report_path(control_socket: &Path) -> PathBuf {
+    control_socket.with_extension("shared-binary")
 }

@@ -5,14 +5,12 @@
 //! binaries are not touched.
 
 use std::time::Duration;
-use std::{fs, io};
 
 use aegis_updates_host::agent::ledger_file;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host_os::process::lock;
 use aegis_updates_host_os::process::lock::ExecutorLock;
 use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
 use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_node::host_machine::Ledger;
@@ -24,6 +22,7 @@ use tokio::time::sleep;
 use super::damage::RUNBOOK;
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
+use super::own_files::OwnDirectory;
 use super::{bootstrap, stored_format};
 use crate::config::Config;
 use crate::migration;
@@ -97,12 +96,8 @@ impl FormerMember {
         let ledger = file.load(&self.identity.node).map_err(Error::Ledger)?;
         let saved = file.save(&ledger.reset_for_new_member());
         saved.map_err(Error::Store)?;
-        match fs::remove_dir_all(&dirs.raft) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Error::Store(io_context("remove", &dirs.raft)(error)))
-            }
-            _ => Ok(()),
-        }
+        let store = OwnDirectory::root(&dirs.data_dir).join("raft");
+        store.remove(&[]).map(drop).map_err(Error::Store)
     }
 }
 

@@ -82,6 +82,7 @@ fn has_drain_hooks(config: &Config) -> bool {
 pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let dirs = DataDirectory::of(&config);
     stored_format::prepare(&config).map_err(Error::Format)?;
+    dirs.check_first_use().map_err(Error::Files)?;
     dirs.create().map_err(Error::Files)?;
     super::damage::check_before_start(&config)?;
     let mut identity = identity(&config, &options).await?;

@@ -1,6 +1,6 @@
 // Adds up a plan's routine findings, as the CLI does in `watch/totals.rs`. The patterns are those of `data::routine`.
 
-/** @typedef {{node: string, status: string, data_notes: string[]}} PlanNode */
+/** @typedef {{node: string, status: string, data_notes: string[], crashes?: number}} PlanNode */
 
 const CHECKED = /^checked after the restart$/;
 const CARRIED = /^carried (\d*).* across the restart$/;
@@ -47,7 +47,10 @@ export function summaryEntries({ nodes, ended_at: endedAt, cost }, few, formatDu
     held && `held for at most ${Math.max(...nodes.flatMap((it) => figures(it, HELD)))} s on ${held}`,
     nodes.some((it) => figures(it, /^a restart forgets: .*logins/).length > 0) && "they must log in again",
   ];
+  const crashed = nodes.filter((it) => it.crashes);
+  const crashes = crashed.map(({ node, crashes: count = 0 }) => `${node} crashed ${["once", "twice"][count - 1] ?? `${count} times`}`);
   return [
+    ["Crashes", crashes.join("; ")],
     ["Data", data.filter(Boolean).join("; ")],
     ["Clients", clients.filter(Boolean).join("; ")],
     ["Rotation", `at most ${cost.away_most} out at a time, for up to ${formatDuration(cost.away_longest_ms)}`],

@@ -33,6 +33,7 @@ use aegis_updates_raft::store::{self, Identity, OpenError};
 use serde_json::Value;
 
 pub use self::convert::{parse_fact, parse_submission};
+use crate::daemon::own_files::OwnDirectory;
 
 /// The supervisor's directory in format 1.
 const OLD_SUPERVISOR_DIR: &str = "resident";
@@ -60,7 +61,8 @@ pub enum Error {
 
 /// Whether the data directory is in format 1, or its migration was interrupted.
 pub fn is_needed(data_dir: &Path) -> bool {
-    data_dir.join(OLD_SUPERVISOR_DIR).is_dir()
+    let directory = OwnDirectory::root(data_dir).join(OLD_SUPERVISOR_DIR);
+    data_dir.join(OLD_SUPERVISOR_DIR).is_dir() && !directory.is_foreign()
 }
 
 /// Migrates a data directory. `member` is `None` if the host has not joined a cluster. Blocking.
@@ -84,7 +86,8 @@ pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error>
     add_certificate_to_ca_key(paths.tls)?;
     let old_supervisor_dir = paths.data_dir.join(OLD_SUPERVISOR_DIR);
     supervisor::take_over(&old_supervisor_dir, paths.supervisor)?;
-    fs::remove_dir_all(&old_supervisor_dir).map_err(io_context("remove", &old_supervisor_dir))?;
+    let root = OwnDirectory::root(paths.data_dir);
+    root.join(OLD_SUPERVISOR_DIR).remove(&[])?;
     files::sync_parent(&old_supervisor_dir)?;
     tracing::info!("the data directory is migrated");
     Ok(())

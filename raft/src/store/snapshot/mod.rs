@@ -98,8 +98,11 @@ pub(super) fn clean_up(disk: &Disk) -> io::Result<()> {
 fn remove_all_but(dir: &Path, keep: Option<&str>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_name().to_str() != keep {
-            fs::remove_file(entry.path())?;
+        let path = entry.path();
+        let extension = path.extension().and_then(|it| it.to_str());
+        let is_snapshot = matches!(extension, Some("image" | "building" | "arriving"));
+        if is_snapshot && entry.file_name().to_str() != keep {
+            fs::remove_file(path)?;
         }
     }
     Ok(())

@@ -130,7 +130,9 @@ fn describe_steps(nodes: &[Node], is_running: bool) -> String {
     let list = |item: fn(&Node) -> String| Vec::from_iter(nodes.iter().map(item)).join(", ");
     let names = list(|it| it.config.node.name.to_string());
     let directories = list(|it| it.config.node.data_dir.display().to_string());
-    let deletion = format!("delete {directories}, with the journal and the previous binaries");
+    let deletion = format!(
+        "delete the daemon's files in {directories}, with the journal and the previous binaries"
+    );
     if !is_running {
         let removals = list(|it| format!("`aegis-updates cluster remove {}`", it.config.node.name));
         return format!(

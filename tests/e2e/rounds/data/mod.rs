@@ -20,25 +20,25 @@
 mod audit;
 mod checker;
 mod cli;
-mod client;
-mod dataset;
+pub mod client;
+pub mod dataset;
 mod disk;
 mod faults;
 mod history;
 mod lab;
-mod ledger;
+pub mod ledger;
 mod nginx;
 mod operator;
 mod population;
 pub mod processes;
 mod refusals;
 pub mod releases;
-mod requests;
+pub mod requests;
 mod round;
 mod routes;
 mod script;
 mod transport;
-mod workload;
+pub mod workload;
 
 use aegis_updates_testbed::support::prerequisites::require_firewall;
 

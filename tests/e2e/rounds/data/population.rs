@@ -5,34 +5,31 @@ use std::fs;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::dataset::Dataset;
-use super::ledger::{BEFORE_ROLL, Write};
-use super::requests::{self, BALLAST_SIZE, Request};
+use super::ledger::BEFORE_ROLL;
+use super::requests::{self, BALLAST_SIZE};
 use super::round::Round;
 use super::script::{Feature, Unsaved};
-use super::workload::Workload;
 use super::{audit, disk};
 
 pub async fn populate(round: &Round) {
     let script = &round.script;
     // A table must exist on every node before its first row is replicated.
     for workload in &round.workloads {
-        send_all(
-            workload,
-            script.datasets().into_iter().flat_map(requests::create),
-        )
-        .await;
+        workload
+            .send_all(script.datasets().into_iter().flat_map(requests::create))
+            .await;
     }
     for (node, workload) in round.workloads.iter().enumerate() {
         for dataset in script.datasets() {
             for _ in 0..dataset.initial_records() {
-                insert(workload, dataset).await;
+                workload.insert(dataset, BEFORE_ROLL).await;
             }
         }
         let now = clock_gettime(ClockId::Realtime).tv_sec as u64;
         for feature in &script.features {
-            send_all(workload, requests::prepare(*feature, now)).await;
+            workload.send_all(requests::prepare(*feature, now)).await;
         }
-        send_all(workload, [requests::backup()]).await;
+        workload.send_all([requests::backup()]).await;
         leave_unsaved(round, node).await;
         if script.has(Feature::LittleSpace) {
             disk::fill(&round.lab.disk(node), BALLAST_SIZE * 3 / 4);
@@ -51,33 +48,16 @@ async fn leave_unsaved(round: &Round, node: usize) {
     let saved = fs::read_to_string(&graph_file).unwrap();
     match round.script.unsaved {
         Some(Unsaved::StaleGraph) => {
-            insert(workload, Dataset::Graph).await;
+            workload.insert(Dataset::Graph, BEFORE_ROLL).await;
             fs::write(graph_file, saved).unwrap();
         }
         Some(Unsaved::GarbledGraph) => fs::write(graph_file, saved + r#"_counter":5}"#).unwrap(),
         Some(Unsaved::CustomPurpose) => {
-            send_all(workload, [requests::consent("visitor", "custom:1")]).await;
-            insert(workload, Dataset::Consent).await;
+            workload
+                .send_all([requests::consent("visitor", "custom:1")])
+                .await;
+            workload.insert(Dataset::Consent, BEFORE_ROLL).await;
         }
         Some(Unsaved::RenamedTable) | None => {}
-    }
-}
-
-async fn insert(workload: &Workload, dataset: Dataset) {
-    let id = workload.next_number();
-    let write = Write::Insert(id);
-    send_all(
-        workload,
-        requests::write(dataset, &id.to_string(), write, id),
-    )
-    .await;
-    let mut ledger = workload.ledgers[&dataset].lock().await;
-    ledger.record(id, write, BEFORE_ROLL, Ok(()));
-}
-
-async fn send_all(workload: &Workload, requests: impl IntoIterator<Item = Request>) {
-    for request in requests {
-        let result = workload.client.change(&request).await;
-        assert_eq!(result, Ok(()), "{:.400}", format!("{request:?}"));
     }
 }

@@ -4,8 +4,13 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
+use rustix::time::{ClockId, clock_gettime};
+
+/// The unit of the times in `/proc`.
+const TICK_MS: u64 = 10;
 
 struct Process {
     pid: i32,
@@ -45,9 +50,14 @@ pub fn database(data_dir: &Path) -> Option<i32> {
 
 /// Returns the database that runs on this directory in the given network namespace.
 pub fn database_in(data_dir: &Path, namespace: &Path) -> Option<i32> {
+    database_with(data_dir.to_str().unwrap(), namespace)
+}
+
+/// Returns the database that has this argument, in the given network namespace.
+pub fn database_with(argument: &str, namespace: &Path) -> Option<i32> {
     let inode = |path: &Path| fs::metadata(path).map(|file| file.ino()).ok();
     let is_database = |process: &Process| {
-        process.has_argument(data_dir.to_str().unwrap())
+        process.has_argument(argument)
             && process
                 .arguments
                 .get(1)
@@ -100,4 +110,24 @@ pub fn helpers(host: &Path, listeners: bool) -> Vec<i32> {
 /// Returns whether the process still existed.
 pub fn signal(pid: i32, signal: Signal) -> bool {
     kill_process(Pid::from_raw(pid).unwrap(), signal).is_ok()
+}
+
+/// Returns how long ago the process started.
+pub fn age(pid: i32) -> Option<Duration> {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+    let ticks: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+    let now = Duration::try_from(clock_gettime(ClockId::Boottime)).ok()?;
+    Some(now.saturating_sub(Duration::from_millis(ticks * TICK_MS)))
+}
+
+/// Returns whether one of these signals awaits delivery, or `None` if the process has gone.
+pub fn has_pending(pid: i32, signals: &[Signal]) -> Option<bool> {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let mask = status.lines().find_map(|it| it.strip_prefix("ShdPnd:"))?;
+    let mask = u64::from_str_radix(mask.trim(), 16).ok()?;
+    Some(
+        signals
+            .iter()
+            .any(|it| mask & (1 << (it.as_raw() - 1)) != 0),
+    )
 }

@@ -295,7 +295,7 @@ fn database(dataset: Dataset) -> Option<String> {
     (dataset.files() != Dataset::Orders.files()).then(|| dataset.name())
 }
 
-fn query(dataset: Dataset, statement: &str) -> Request {
+pub fn query(dataset: Dataset, statement: &str) -> Request {
     post(
         "query",
         json!({ "sql": statement, "database": database(dataset) }),

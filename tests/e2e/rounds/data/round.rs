@@ -126,8 +126,8 @@ pub async fn run(script: Script, directory: &Path) -> Outcome {
 async fn set_up(script: Script, directory: &Path) -> Round {
     let timeline = Timeline::start();
     let lab = Lab::start(&script, directory).await;
-    let workloads =
-        (0..script.nodes).map(|node| Workload::new(&script, node, lab.database_address(node)));
+    let workloads = (0..script.nodes)
+        .map(|node| Workload::new(script.datasets(), node, lab.database_address(node)));
     let round = Round {
         timeline,
         workloads: workloads.collect(),

@@ -13,12 +13,12 @@ use tokio::time::sleep;
 use super::client::Client;
 use super::dataset::Dataset;
 use super::ledger::{Failure, Ledger, Write};
-use super::requests;
+use super::requests::{self, Request};
 use super::round::Round;
-use super::script::{Feature, Script, pick};
+use super::script::{Feature, pick};
 use super::transport::{ROUTES, Route};
 use crate::real_aegis::NEW;
-use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase};
+use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase, Timeline};
 
 /// Each client's datasets, and its pause between writes in milliseconds.
 pub const CLIENTS: [(&[Dataset], u64); 7] = [
@@ -44,11 +44,11 @@ pub struct Workload {
 }
 
 impl Workload {
-    pub fn new(script: &Script, node: usize, address: String) -> Self {
-        let datasets = script.datasets().into_iter();
+    pub fn new(datasets: Vec<Dataset>, node: usize, address: String) -> Self {
         Self {
             client: Client::new(address),
             ledgers: datasets
+                .into_iter()
                 .map(|dataset| (dataset, Mutex::default()))
                 .collect(),
             is_in_rotation: AtomicBool::new(true),
@@ -71,6 +71,49 @@ impl Workload {
             ledgers.push((*dataset, ledger.lock().await));
         }
         ledgers
+    }
+
+    /// Returns `None` if no write was sent.
+    pub async fn write_once(
+        &self,
+        timeline: &Timeline,
+        client: &Client,
+        dataset: Dataset,
+        is_slow: bool,
+        random: &mut Random,
+    ) -> Option<Result<(), Failure>> {
+        let mut ledger = self.ledgers[&dataset].lock().await;
+        let (id, write) = self.choose_write(dataset, &ledger, random);
+        let mut key = id.to_string();
+        if (dataset, write) == (Dataset::Graph, Write::Delete) {
+            key = client.graph_node_id(&key).await?;
+        }
+        let request = requests::write(dataset, &key, write, random.next())?;
+        let result = if is_slow && write != Write::Delete {
+            client.upload(&request).await
+        } else {
+            client.change(&request).await
+        };
+        ledger.record(id, write, timeline.now(), result);
+        Some(result)
+    }
+
+    /// Adds a record. Panics if the database does not acknowledge it.
+    pub async fn insert(&self, dataset: Dataset, at: Duration) {
+        let id = self.next_number();
+        let write = Write::Insert(id);
+        self.send_all(requests::write(dataset, &id.to_string(), write, id))
+            .await;
+        let mut ledger = self.ledgers[&dataset].lock().await;
+        ledger.record(id, write, at, Ok(()));
+    }
+
+    /// Panics if the database does not acknowledge a request.
+    pub async fn send_all(&self, requests: impl IntoIterator<Item = Request>) {
+        for request in requests {
+            let result = self.client.change(&request).await;
+            assert_eq!(result, Ok(()), "{:.400}", format!("{request:?}"));
+        }
     }
 
     fn choose_write(&self, dataset: Dataset, ledger: &Ledger, random: &mut Random) -> (u64, Write) {
@@ -145,37 +188,13 @@ async fn run_client(
             has_failed &= !is_in_rotation;
             let client = if has_failed { &direct } else { &usual };
             let dataset = pick(&mut random, &datasets);
-            let result = write_once(&round, node, client, dataset, is_slow, &mut random).await;
+            let result = round.workloads[node]
+                .write_once(&round.timeline, client, dataset, is_slow, &mut random)
+                .await;
             has_failed |= matches!(result, Some(Err(_)));
         }
         sleep(if is_slow { POLL_INTERVAL } else { pause }).await;
     }
-}
-
-/// Returns `None` if no write was sent.
-async fn write_once(
-    round: &Round,
-    node: usize,
-    client: &Client,
-    dataset: Dataset,
-    is_slow: bool,
-    random: &mut Random,
-) -> Option<Result<(), Failure>> {
-    let workload = &round.workloads[node];
-    let mut ledger = workload.ledgers[&dataset].lock().await;
-    let (id, write) = workload.choose_write(dataset, &ledger, random);
-    let mut key = id.to_string();
-    if (dataset, write) == (Dataset::Graph, Write::Delete) {
-        key = client.graph_node_id(&key).await?;
-    }
-    let request = requests::write(dataset, &key, write, random.next())?;
-    let result = if is_slow && write != Write::Delete {
-        client.upload(&request).await
-    } else {
-        client.change(&request).await
-    };
-    ledger.record(id, write, round.timeline.now(), result);
-    Some(result)
 }
 
 /// Starts a long statement whenever the node leaves the rotation. At other times, it would only

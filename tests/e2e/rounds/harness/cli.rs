@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::process::Command;
 
 use super::hosts::Hosts;
 use super::timeline::Timeline;
 
 /// The output of `status -o json`.
-pub struct Status(Value);
+#[derive(Debug, Clone, Default)]
+pub struct Status(pub Value);
 
 impl Status {
     pub async fn read(hosts: &Hosts) -> Self {
-        let output = hosts
-            .cli()
-            .args(["status", "-o", "json"])
-            .output()
-            .await
-            .unwrap();
+        Self::read_with(hosts.cli()).await
+    }
+
+    pub async fn read_with(mut cli: Command) -> Self {
+        let output = cli.args(["status", "-o", "json"]).output().await.unwrap();
         Self(serde_json::from_slice(&output.stdout).unwrap_or_default())
     }
 
@@ -96,9 +97,17 @@ impl CommandRun {
 
 /// Runs a command to its end. The log omits `flags`.
 pub async fn execute(hosts: &Hosts, timeline: &Timeline, line: &str, flags: &str) -> CommandRun {
+    execute_with(hosts.cli(), timeline, line, flags).await
+}
+
+pub async fn execute_with(
+    mut command: Command,
+    timeline: &Timeline,
+    line: &str,
+    flags: &str,
+) -> CommandRun {
     let started = timeline.now();
     timeline.log(format!("$ aegis-updates {line}"));
-    let mut command = hosts.cli();
     command.arg("--yes").args(line.split(' '));
     let output = command
         .args(flags.split_whitespace())

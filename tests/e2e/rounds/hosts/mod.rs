@@ -4,8 +4,8 @@
 //! variables are those of the data rounds, but `PACKAGE` selects the build.
 
 mod checker;
-mod round;
-mod script;
+pub mod round;
+pub mod script;
 
 use super::harness::batch::{self, Batch};
 use super::harness::lab;

@@ -16,12 +16,12 @@ use crate::rounds::data::releases::{build_hook_library, with_hook};
 use crate::rounds::harness::batch::Outcome;
 use crate::rounds::harness::timeline::Timeline;
 
-const FUNCTIONS: &str = "/opt/host/generated_host.sh";
+pub const FUNCTIONS: &str = "/opt/host/generated_host.sh";
 
 pub fn run(seed: u64) -> Outcome {
     let script = &Script::new(seed);
     let timeline = Timeline::start();
-    let host = boot(script);
+    let host = boot(script.manager, &script.to_string());
     let call = |command: &str| {
         timeline.log(command.to_owned());
         host.run(&format!(". {FUNCTIONS}; {command}"))
@@ -68,9 +68,10 @@ fn next_step(script: &Script, step: Step, ending: Ending) -> Option<Step> {
     }
 }
 
-fn boot(script: &Script) -> Host {
+/// Boots a host that has the releases and [`FUNCTIONS`]. `choices` assigns that file's variables.
+pub fn boot(manager: Manager, choices: &str) -> Host {
     let host = Host::boot();
-    if script.manager == Manager::Pm2 {
+    if manager == Manager::Pm2 {
         host.install_pm2();
     }
     let directory = tempfile::tempdir().unwrap();
@@ -88,7 +89,7 @@ fn boot(script: &Script) -> Host {
         host.copy(&sources.join(name), &format!("/opt/host/{name}"));
     }
     host.run(&format!(
-        "echo OLD={OLD} NEW={NEW} {script} > /opt/host/choices"
+        "echo OLD={OLD} NEW={NEW} {choices} > /opt/host/choices"
     ));
     host
 }

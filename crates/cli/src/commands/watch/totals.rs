@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode};
 use aegis_updates_model::base::duration::format_duration;
-use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::base::text::{format_names, format_times};
 use aegis_updates_model::data::routine::{FORGETS, LOGINS, Routine};
 
 use crate::options::data_policy::notes;
@@ -96,6 +96,10 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
             .contains(LOGINS)
             .then(|| "they must log in again".to_owned()),
     ];
+    let crashed = plan.nodes.iter().filter(|it| it.crashes > 0);
+    let crashes = Vec::from_iter(
+        crashed.map(|it| Some(format!("{} crashed {}", it.node, format_times(it.crashes)))),
+    );
     let rotation = [Some(format!(
         "at most {most} out at a time, for up to {longest}"
     ))];
@@ -104,7 +108,8 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
         (most > 0 && !parts.is_empty()).then(|| format!("  {label:9} {}", parts.join("; ")))
     };
     [
-        ("Data", &data[..]),
+        ("Crashes", &crashes[..]),
+        ("Data", &data),
         ("Clients", &clients),
         ("Rotation", &rotation),
     ]

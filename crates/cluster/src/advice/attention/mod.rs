@@ -30,8 +30,8 @@ use super::hosts::unreachable_wait;
 use super::remedy::Remedy;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
-    data_advice, degraded, delays, down_hosts, group_problems, outage, paused, replaced_binaries,
-    wait_reasons,
+    data_advice, degraded, delays, down_hosts, failed_nodes, group_problems, outage, paused,
+    replaced_binaries, wait_reasons,
 };
 use crate::decision::ca_rotation::lagging_members;
 use crate::decision::decide::decide;
@@ -73,6 +73,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
     waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
     data_advice::add_waits(state, view, &mut waits);
+    // A failure precedes the losses and the pause that it has caused.
+    waits.splice(0..0, failed_nodes::waits(state, view));
     // A missing primary precedes the replication problems that it causes.
     waits.splice(0..0, super::handover::missing_leader(state, view));
     // A disk fault comes first, because it causes the host's other problems.
@@ -87,6 +89,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(mixed_versions_wait(state, view));
     waits.extend(data_advice::pending_waits(view));
     waits.extend(failed_rollback_wait(state, view));
+    waits.extend(failed_nodes::crash_waits(state, &waits));
     waits.extend(super::clock::wait(state, view));
     waits.extend(new_release_wait(state, view));
     waits.extend(settings_wait(state, view));
@@ -283,7 +286,10 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
             "the plan needs {count} approvals from other approvers to start"
         )),
     };
-    let losses = state.nodes.values().filter_map(data_advice::lost_wait);
+    let losses = state
+        .nodes
+        .values()
+        .filter_map(|node| data_advice::lost_wait(state, view, node));
     let node_waits = urgent
         .chain(losses)
         .chain(group_problems::waits(state, view))

@@ -2,7 +2,7 @@
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, STUCK_AFTER};
-use aegis_updates_model::data::status::DataStatus;
+use aegis_updates_model::base::text::format_times;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::{ClusterView, Host, Liveness, Sample};
 use aegis_updates_model::plans::spec::Release;
@@ -74,6 +74,9 @@ fn database_down_wait(
         return wait;
     }
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
+    if let Some(count @ 1..) = sample.remarks.crashes {
+        wait.detail += &format!("; it has crashed {}", format_times(count));
+    }
     // A database is expected to be down during a step. The newest sample can predate the plan's end.
     let is_in_step = sample.step.is_some() && state.active_plan().is_some();
     if !is_in_step && let Some(settings) = &sample.remarks.changed_settings {
@@ -101,7 +104,7 @@ fn database_down_wait(
         Some(_) => Vec::new(),
         // A rollback cannot repair a problem of the host, but it can repair one of the data.
         None if sample.remarks.problem.is_some()
-            && sample.remarks.data == DataStatus::default()
+            && sample.remarks.data.is_clear()
             && node.slot.is_none() =>
         {
             Vec::new()
@@ -126,8 +129,10 @@ fn database_down_wait(
         .help
         .iter()
         .any(|it| matches!(it.remedy, Some(Remedy::RollFixed | Remedy::RollForward)));
+    // If a plan left another node down, each of the two blocks a plan that covers only the other.
+    let is_any_left_down = state.nodes.values().any(|it| it.slot.is_some());
     if can_roll
-        && node.slot.is_some()
+        && is_any_left_down
         && !suggests_release
         && sample.remarks.changed_settings.is_none()
     {

@@ -325,6 +325,7 @@ fn plan() -> Plan {
         snapshot: None,
         data: Default::default(),
         kept_waits: Default::default(),
+        is_paused_for_alarm: false,
         rollback_data: Default::default(),
     }
 }

@@ -29,7 +29,8 @@ use super::commands::access::replace_admin;
 use super::refusal::Refusal;
 use super::state::State;
 use super::transitions::{
-    begin_automatic_rollback, mark_failed, pause_plan, transition_node, transition_plan,
+    begin_automatic_rollback, mark_failed, pause_for_alarm, pause_plan, transition_node,
+    transition_plan,
 };
 use super::{
     data_checks, preconditions, quarantine, removed_nodes, rollback_preference, snapshots,
@@ -274,8 +275,7 @@ fn handle_node_failures(
         }
         OnNodeFailure::Pause => return Ok(()),
     };
-    // A paused plan stays paused. The failed node is rolled back when the plan resumes.
-    if matches!(plan.status, Status::Paused { .. }) && plan.canary != Canary::AwaitingOperator {
+    if !plan.acts_on_failures() {
         return Ok(());
     }
     // Extending the rollback would discard writes. Continue the current one; its result names the
@@ -452,7 +452,7 @@ fn pause_for_statements(
         return Ok(());
     }
     match statements::take_pause(state, plan)? {
-        Some(why) => pause_plan(state, context, plan.id, why),
+        Some(why) => pause_for_alarm(state, context, plan.id, why),
         None => Ok(()),
     }
 }

@@ -17,6 +17,7 @@ mod lost_data;
 mod rollback_retry;
 
 mod admins;
+mod alarm_pause;
 
 mod grants;
 

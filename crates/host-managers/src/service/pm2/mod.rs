@@ -47,7 +47,7 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::system::shell::shell_quote;
 
-use super::backend::{ServiceBackend, ServiceState, ServiceStatus};
+use super::backend::{ServiceBackend, ServiceState, ServiceStatus, Wrapping};
 use super::relocation::Relocation;
 use crate::commands::{run, run_unchecked};
 use crate::error::Error;
@@ -58,6 +58,10 @@ use crate::service::declared::Declared;
 /// Running `pm2` costs a large fraction of a CPU second, so its status is cached for a long time.
 /// In between, the process is checked through `/proc`.
 const STATUS_CACHE_TTL: Duration = Duration::from_secs(600);
+
+/// PM2's default `kill_timeout`. A shell that runs the database survives PM2's SIGINT, so after
+/// `pm2 stop` it has this long for its remaining commands.
+const CLEANUP_TIME: Duration = Duration::from_millis(1_600);
 
 /// What Node.js prints when it runs with `--jitless`.
 const JITLESS_WARNING: &str = "Warning: disabling flag";
@@ -109,6 +113,12 @@ struct Pm2Env {
 
 const fn default_true() -> bool {
     true
+}
+
+/// Whether the database's process `pid` runs under a wrapper, or writes its output to a reader other
+/// than PM2, which uses sockets. Blocking.
+pub(crate) fn has_wrapper(pid: u32) -> bool {
+    proc::parent(pid).is_some_and(|it| !is_pm2(it)) || proc::writes_to_pipe(pid)
 }
 
 fn as_number(value: &Value) -> Option<u64> {
@@ -309,6 +319,8 @@ impl ProcessEntry {
             drift,
             stop_blocker: None,
             kills_early: false,
+            wrapping: Wrapping::None,
+            stop_signal: None,
             missing_guard: None,
             restart_count: restart_time,
             is_start_pending: false,
@@ -356,9 +368,22 @@ impl ServiceBackend for Pm2 {
 
     fn query_status<'a>(
         &'a self,
-        _install: &'a Install,
+        install: &'a Install,
     ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
-        Box::pin(async move { self.parse_process_list(&self.list().await?) })
+        Box::pin(async move {
+            let mut status = self.parse_process_list(&self.list().await?)?;
+            let install = install.clone();
+            let status = files::run_blocking(move || {
+                let programs = install.executable_paths();
+                let is_wrapped =
+                    |pid| !proc::is_executing(pid, &programs) || proc::writes_to_pipe(pid);
+                if status.pid.is_some_and(is_wrapped) {
+                    status.wrapping = Wrapping::Exposed;
+                }
+                status
+            });
+            Ok(status.await)
+        })
     }
 
     fn start(&self, state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
@@ -374,6 +399,10 @@ impl ServiceBackend for Pm2 {
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.request("restart"))
+    }
+
+    fn cleanup_time(&self) -> Duration {
+        CLEANUP_TIME
     }
 
     fn would_signal_again(&self) -> BoxFuture<'_, Result<bool, Error>> {
@@ -468,6 +497,8 @@ mod tests {
             drift: None,
             stop_blocker: None,
             kills_early: true,
+            wrapping: Wrapping::None,
+            stop_signal: None,
             missing_guard: None,
             restart_count: 4,
             is_start_pending: false,

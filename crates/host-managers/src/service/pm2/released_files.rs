@@ -10,7 +10,7 @@ use super::program::executable_of;
 
 #[test]
 fn saved_entry_of_a_moved_node_is_recognized() {
-    for (_, text) in read("/dump.pm2") {
+    for (path, text) in read("/dump.pm2") {
         let entries: Vec<Value> = serde_json::from_str(&text).unwrap();
         let entry = entries
             .iter()
@@ -18,6 +18,7 @@ fn saved_entry_of_a_moved_node_is_recognized() {
             .unwrap();
         let private_copy = Path::new("/opt/aegis-updates/axonml/aegis-server");
         assert_eq!(executable_of(entry), private_copy);
-        assert!(kill_timeout::was_overwritten(entry));
+        let overwrites = path.starts_with("033b9599");
+        assert_eq!(kill_timeout::was_overwritten(entry), overwrites, "{path}");
     }
 }

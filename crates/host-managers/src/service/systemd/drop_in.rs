@@ -45,6 +45,14 @@ pub(super) fn plain_path(path: &Path) -> Option<&str> {
     path.to_str().filter(|text| !text.contains(is_special))
 }
 
+/// Writes a file into a unit's drop-in directory. Blocking.
+pub(super) fn write(path: &Path, text: &str) -> Result<(), files::Error> {
+    let directory = files::parent(path);
+    files::create_public_dirs(directory).map_err(io_context("create", directory))?;
+    files::sync_parent(directory)?;
+    files::write_durably(path, text.as_bytes(), 0o644)
+}
+
 impl Systemd {
     async fn has_unloaded_edit(&self) -> Result<bool, Error> {
         let loaded = self
@@ -67,11 +75,7 @@ impl Systemd {
 
     pub(super) async fn add(&self, drop_in: DropIn, text: &str) -> Result<(), ChangeError> {
         self.check_reloadable().await?;
-        let path = drop_in.path(&self.unit);
-        let directory = files::parent(&path);
-        files::create_public_dirs(directory).map_err(io_context("create", directory))?;
-        files::sync_parent(directory)?;
-        files::write_durably(&path, text.as_bytes(), 0o644)?;
+        write(&drop_in.path(&self.unit), text)?;
         self.reload().await
     }
 

@@ -23,7 +23,6 @@ use tokio::process::Command;
 
 use self::drift::DirectProcess;
 pub use self::drift::words;
-use self::drop_in::DropIn;
 pub use self::next_start::Sight;
 pub use self::ownership::{find_rival, started_process, unit_of};
 use aegis_updates_host_os::installation::install::Install;
@@ -33,7 +32,7 @@ use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::system::shell::shell_quote;
 
 use self::stop_guard::StopGuard;
-use super::backend::{ServiceBackend, ServiceState, ServiceStatus};
+use super::backend::{ServiceBackend, ServiceState, ServiceStatus, Wrapping};
 use super::detect::DetectedManager;
 use super::relocation::Relocation;
 use crate::commands::run;
@@ -41,6 +40,7 @@ use crate::error::Error;
 use crate::launch_inputs::LaunchInputs;
 use crate::service::change::ServiceChange;
 use crate::service::declared::Declared;
+use crate::stop::StopSignal;
 
 /// The daemon creates these units again after every stop. See `stop_unit`.
 pub const SECRETS_UNIT_PREFIX: &str = "aegis-updates-secrets-";
@@ -48,7 +48,8 @@ pub const SECRETS_UNIT_PREFIX: &str = "aegis-updates-secrets-";
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
     Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindPaths,BindReadOnlyPaths,DropInPaths,\
-    ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop";
+    ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop,KillSignal,\
+    ConditionResult,ConditionTimestampMonotonic";
 
 /// The output of `systemctl show`.
 struct Properties(BTreeMap<String, String>);
@@ -66,6 +67,14 @@ impl Properties {
         Self(values)
     }
 
+    /// Blocking.
+    fn query(unit: &str, properties: &str) -> Option<Self> {
+        let mut command = systemctl();
+        command.args(["show", "--property", properties, "--", unit]);
+        let output = command.as_std_mut().output().ok()?;
+        Some(Self::parse(&String::from_utf8_lossy(&output.stdout)))
+    }
+
     /// Returns an empty string for a missing property.
     fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
@@ -73,6 +82,16 @@ impl Properties {
 
     fn main_pid(&self) -> Option<u32> {
         self.get("MainPID").parse().ok().filter(|pid| *pid != 0)
+    }
+
+    /// Whether a condition has failed. The result is also `no` before the unit's first start.
+    fn was_start_skipped(&self) -> bool {
+        self.get("ConditionResult") == "no" && self.get("ConditionTimestampMonotonic") != "0"
+    }
+
+    /// systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
+    fn restarts_automatically(&self) -> bool {
+        matches!(self.get("Restart"), "always" | "on-success") && self.get("SubState") != "exited"
     }
 
     /// Before the main process, a wrapper or `ExecStartPre=` runs. `ExecStartPost=` delays nothing.
@@ -147,6 +166,8 @@ struct UnitProcesses {
     any: bool,
     /// The database's PID.
     database: Option<u32>,
+    /// See `stop_guard::has_wrapper`.
+    has_wrapper: bool,
     direct: Option<DirectProcess>,
     launch_inputs: LaunchInputs,
     setup_failure: Option<String>,
@@ -173,6 +194,7 @@ impl UnitProcesses {
         Self {
             any: main.or(database).or_else(|| in_unit().next()).is_some(),
             database,
+            has_wrapper: database.is_some_and(|pid| stop_guard::has_wrapper(unit, pid)),
             direct,
             launch_inputs: inputs.unwrap_or_default(),
             setup_failure: setup::failure(properties, programs),
@@ -189,16 +211,33 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
             ServiceState::Failed
         }
         ("failed", _) => ServiceState::Failed,
+        // No operator has stopped a unit whose restart the start lock prevented.
+        ("inactive", _) if properties.was_start_skipped() => ServiceState::Failed,
         ("inactive", _) => ServiceState::Stopped,
         _ => ServiceState::Up,
     };
-    // systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
-    let auto_restart = matches!(properties.get("Restart"), "always" | "on-success")
-        && properties.get("SubState") != "exited";
-    let is_wrapped = processes.database.is_some() && processes.database != properties.main_pid();
-    let stop_blocker = stop_blocker(unit, properties, is_wrapped);
-    let missing_guard = StopGuard::missing(unit, properties)
-        .filter(|_| stop_blocker.is_some() && processes.is_root);
+    let auto_restart = properties.restarts_automatically();
+    let is_child = processes.database.is_some() && processes.database != properties.main_pid();
+    let gets_signal = gets_signal(properties, is_child);
+    let can_guard = processes.is_root && !properties.must_stay_active();
+    let is_wrapped = can_guard && (processes.has_wrapper || !gets_signal);
+    let wrapping = match processes.database {
+        _ if !is_wrapped => Wrapping::None,
+        // systemd skips `ExecStop=` if the unit is still starting or reloading.
+        Some(pid)
+            if properties.has_stop_command_for(pid)
+                && properties.get("ActiveState") == "active" =>
+        {
+            Wrapping::Guarded
+        }
+        _ => Wrapping::Exposed,
+    };
+    // A wrapped database exits before systemd's own signal and timeout apply.
+    let stop_blocker = stop_blocker(unit, properties, is_child).filter(|_| !is_wrapped);
+    let is_blocked = stop_blocker.is_some();
+    let missing_guard =
+        StopGuard::missing(unit, properties, processes.database, is_wrapped, is_blocked)
+            .filter(|_| can_guard);
     // Without automatic restarts, every update stops the database through systemd.
     let unsafe_restart = stop_blocker
         .clone()
@@ -218,6 +257,8 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         launch_inputs: processes.launch_inputs,
         stop_blocker,
         kills_early: false,
+        wrapping,
+        stop_signal: StopSignal::from_number(properties.get("KillSignal")).filter(|_| gets_signal),
         missing_guard,
         restart_count: properties.get("NRestarts").parse().unwrap_or(0),
         last_exit: properties.last_exit(),
@@ -225,24 +266,24 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         setup_failure: processes.setup_failure,
         command_pid: properties.command_pid(),
         stop_command_group: Some(properties.get("ControlGroup").to_owned())
-            .filter(|_| processes.database.is_some() && !properties.get("ExecStop").is_empty()),
+            .filter(|_| processes.database.is_some() && properties.has_own_stop_command()),
     }
 }
 
 /// Whether `systemctl stop` sends SIGTERM to the database.
-fn gets_signal(properties: &Properties, is_wrapped: bool) -> bool {
+fn gets_signal(properties: &Properties, is_child: bool) -> bool {
     match properties.get("KillMode") {
         "none" => false,
-        "process" | "mixed" => !is_wrapped,
+        "process" | "mixed" => !is_child,
         _ => true,
     }
 }
 
 /// Returns the settings without which `systemctl stop` would not let the database exit cleanly.
-/// `is_wrapped` is set if the database is not the unit's main process.
-fn missing_stop_settings(properties: &Properties, is_wrapped: bool) -> Vec<String> {
+/// `is_child` is set if the database is not the unit's main process.
+fn missing_stop_settings(properties: &Properties, is_child: bool) -> Vec<String> {
     let mut settings = Vec::new();
-    if !gets_signal(properties, is_wrapped) {
+    if !gets_signal(properties, is_child) {
         settings.push("KillMode=control-group".to_owned());
     }
     let timeout = parse_time_span(properties.get("TimeoutStopUSec"));
@@ -253,8 +294,8 @@ fn missing_stop_settings(properties: &Properties, is_wrapped: bool) -> Vec<Strin
 }
 
 /// Explains what the unit lacks for a clean stop, with the command that corrects it.
-fn stop_blocker(unit: &str, properties: &Properties, is_wrapped: bool) -> Option<String> {
-    let settings = missing_stop_settings(properties, is_wrapped);
+fn stop_blocker(unit: &str, properties: &Properties, is_child: bool) -> Option<String> {
+    let settings = missing_stop_settings(properties, is_child);
     if settings.is_empty() {
         return None;
     }
@@ -262,7 +303,7 @@ fn stop_blocker(unit: &str, properties: &Properties, is_wrapped: bool) -> Option
         properties.get("TimeoutStopUSec"),
         properties.get("KillMode"),
     );
-    let why = match gets_signal(properties, is_wrapped) {
+    let why = match gets_signal(properties, is_child) {
         false => {
             format!("with KillMode={kill_mode}, systemd would not send SIGTERM to the database")
         }
@@ -418,8 +459,8 @@ impl ServiceBackend for Systemd {
 
     fn pending_cleanup(&self) -> Option<ServiceChange> {
         let unit = self.unit.clone();
-        let is_guarded = DropIn::Stop.path(&unit).exists();
-        is_guarded.then_some(ServiceChange::RemoveStopGuard { unit })
+        self.has_stop_guard()
+            .then_some(ServiceChange::RemoveStopGuard { unit })
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -512,6 +553,63 @@ mod tests {
     }
 
     #[test]
+    fn wrapper_decides_the_guard_and_the_fence_ignores_our_command() {
+        use StopGuard::{LongerTimeout, StopCommand, Wrapper};
+        use Wrapping::{Exposed, Guarded};
+        let own = "ExecStop={ path=/x/flush ; argv[]=/x/flush }";
+        let ours = |pid| {
+            format!("ExecStop={{ argv[]=/bin/sh /run/zz-aegis-updates-stop.sh {pid} 5 /x/db }}")
+        };
+        let loaded = "DropInPaths=/run/systemd/system/aegis.service.d/zz-aegis-updates-stop.conf";
+        let status_of = |unit: &str, has_wrapper| {
+            let processes = UnitProcesses {
+                database: Some(12),
+                has_wrapper,
+                is_root: true,
+                ..UnitProcesses::default()
+            };
+            service_status("aegis.service", &Properties::parse(unit), processes)
+        };
+        for (extra, wrapping, guard, opens_fence) in [
+            (String::new(), Exposed, Some(Wrapper), false),
+            (loaded.to_owned(), Exposed, None, false),
+            (own.to_owned(), Exposed, Some(StopCommand), true),
+            (format!("{loaded}\n{own}"), Exposed, Some(StopCommand), true),
+            (
+                format!("{loaded}\n{own}\n{}", ours(12)),
+                Guarded,
+                None,
+                true,
+            ),
+            (
+                format!("{loaded}\n{own}\n{}", ours(123)),
+                Exposed,
+                Some(StopCommand),
+                true,
+            ),
+            (format!("{loaded}\n{}", ours(12)), Guarded, None, false),
+            ("Transient=yes".to_owned(), Wrapping::None, None, false),
+        ] {
+            let status = status_of(&format!("{ACTIVE}\n{extra}"), true);
+            assert_eq!(
+                (status.wrapping, status.missing_guard),
+                (wrapping, guard),
+                "{extra}"
+            );
+            assert_eq!(status.stop_command_group.is_some(), opens_fence, "{extra}");
+            assert_eq!(status.stop_blocker.is_some(), wrapping == Wrapping::None);
+        }
+        let plain = status_of(&format!("{ACTIVE}\n{own}"), false);
+        assert_eq!(
+            (plain.wrapping, plain.missing_guard),
+            (Wrapping::None, Some(LongerTimeout))
+        );
+        let starting = ACTIVE.replace("=active", "=activating");
+        let starting = status_of(&format!("{starting}\n{own}\n{}", ours(12)), true);
+        assert_eq!(starting.wrapping, Exposed);
+    }
+
+    #[test]
     fn state_without_a_process() {
         for (text, state) in [
             (
@@ -521,6 +619,14 @@ mod tests {
             ("ActiveState=failed\nMainPID=0", ServiceState::Failed),
             ("ActiveState=active\nSubState=exited", ServiceState::Failed),
             ("ActiveState=inactive\nMainPID=0", ServiceState::Stopped),
+            (
+                "ActiveState=inactive\nConditionResult=no\nConditionTimestampMonotonic=0",
+                ServiceState::Stopped,
+            ),
+            (
+                "ActiveState=inactive\nConditionResult=no\nConditionTimestampMonotonic=7",
+                ServiceState::Failed,
+            ),
         ] {
             let status = service_status(
                 "aegis.service",

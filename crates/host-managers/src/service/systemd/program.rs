@@ -12,7 +12,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::process::Command;
 
 use super::drop_in::{DropIn, plain_path};
-use super::{Properties, Systemd, systemctl};
+use super::{Properties, Systemd};
 use crate::commands::run_unchecked;
 use crate::service::change::{BindObstacle, ChangeError};
 
@@ -25,10 +25,7 @@ const EXIT_NAMESPACE: i32 = 226;
 
 /// Returns the program that `unit` starts. Blocking.
 pub fn query(unit: &str) -> Option<PathBuf> {
-    let mut command = systemctl();
-    command.args(["show", "--property", "ExecStart", "--", unit]);
-    let output = command.as_std_mut().output().ok()?;
-    Properties::parse(&String::from_utf8_lossy(&output.stdout)).program()
+    Properties::query(unit, "ExecStart")?.program()
 }
 
 /// Whether a command has the prefix `+`, which exempts it from the unit's mounts.

@@ -1,37 +1,120 @@
-//! Lets a plan keep a unit down without a failed start.
+//! Lets a plan keep a unit down without a failed start, and without cutting the database's save short (R25).
 //!
 //! The start lock alone would make each automatic restart fail, which triggers `OnFailure=` and
 //! `StartLimitAction=`. A plan therefore stops the unit, with a drop-in that makes this safe.
 
+use std::path::{Path, PathBuf};
+
 use aegis_updates_host_os::installation::install::Install;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files;
+use aegis_updates_model::forecast::SaveRisk;
 use serde::{Deserialize, Serialize};
 
 use super::drop_in::{DropIn, plain_path};
-use super::{Properties, Systemd, missing_stop_settings};
+use super::{
+    MIN_STOP_TIMEOUT, PROPERTIES, Properties, Systemd, ownership, parse_time_span, stop_blocker,
+};
+use crate::service::backend::ServiceBackend as _;
 use crate::service::change::ChangeError;
+
+const SCRIPT: &str = include_str!("stop_database.sh");
+const SCRIPT_NAME: &str = "zz-aegis-updates-stop.sh";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum StopGuard {
-    /// Makes systemd signal the database at a stop, and give it the time to save its data.
+    /// Gives the database the time to save its data.
     LongerTimeout,
     /// For a database that the daemon must signal itself. systemd skips a start during the lock.
     StartCondition,
+    /// Both, for a wrapped database. The daemon signals it, and stops the unit after its exit.
+    Wrapper,
+    /// Like `Wrapper`, if the unit's own `ExecStop=` must run first. One more `ExecStop=` then
+    /// signals the running process, and waits for its exit.
+    StopCommand,
+}
+
+impl Properties {
+    /// Once such a unit is inactive, it cannot be started, or has lost its files.
+    pub(super) fn must_stay_active(&self) -> bool {
+        let has = |name, value| self.get(name) == value;
+        has("Transient", "yes")
+            || has("RefuseManualStart", "yes")
+            || has("RefuseManualStop", "yes")
+            || has("RuntimeDirectoryPreserve", "restart")
+    }
+
+    /// Whether the unit has an `ExecStop=` that a plan has not added.
+    pub(super) fn has_own_stop_command(&self) -> bool {
+        let mut commands = self.get("ExecStop").lines();
+        commands.any(|it| !it.contains(SCRIPT_NAME))
+    }
+
+    /// Whether a plan has added the `ExecStop=` that stops process `pid`.
+    pub(super) fn has_stop_command_for(&self, pid: u32) -> bool {
+        self.get("ExecStop")
+            .contains(&format!("{SCRIPT_NAME} {pid} "))
+    }
 }
 
 impl StopGuard {
-    /// Returns the guard for a unit that systemd cannot stop safely, unless it has one.
-    pub(super) fn missing(unit: &str, properties: &Properties) -> Option<Self> {
-        let has = |name, value| properties.get(name) == value;
-        // Once such a unit is inactive, it cannot be started, or has lost its files.
-        let must_stay_active = has("Transient", "yes")
-            || has("RefuseManualStart", "yes")
-            || has("RefuseManualStop", "yes")
-            || has("RuntimeDirectoryPreserve", "restart");
-        let is_possible = !must_stay_active && !DropIn::Stop.is_loaded(unit, properties);
-        is_possible.then_some(Self::LongerTimeout)
+    /// Returns the guard that a unit lacks. `database` is its PID. `is_wrapped` is set if the unit's
+    /// stop would not reach the database alone, and `is_blocked` if it has a `stop_blocker`.
+    pub(super) fn missing(
+        unit: &str,
+        properties: &Properties,
+        database: Option<u32>,
+        is_wrapped: bool,
+        is_blocked: bool,
+    ) -> Option<Self> {
+        match database {
+            Some(pid) if is_wrapped && properties.has_own_stop_command() => {
+                (!properties.has_stop_command_for(pid)).then_some(Self::StopCommand)
+            }
+            _ if DropIn::Stop.is_loaded(unit, properties) => None,
+            _ if is_wrapped => Some(Self::Wrapper),
+            _ => is_blocked.then_some(Self::LongerTimeout),
+        }
     }
+}
+
+/// Whether process `pid` of `unit` runs under a wrapper, or writes its output to a reader. Blocking.
+pub(super) fn has_wrapper(unit: &str, pid: u32) -> bool {
+    proc::parent(pid).is_some_and(|it| ownership::is_in_unit(it, unit)) || proc::writes_to_pipe(pid)
+}
+
+/// Returns why a plan's stop of `unit` could cut the save of process `pid` short. Blocking.
+pub(crate) fn save_risk(unit: &str, pid: u32, is_shared: bool) -> Option<SaveRisk> {
+    if !has_wrapper(unit, pid) {
+        return None;
+    }
+    let properties = Properties::query(unit, PROPERTIES)?;
+    if rustix::process::geteuid().is_root() && !properties.must_stay_active() {
+        let has_command = properties.has_own_stop_command();
+        return has_command.then_some(SaveRisk::StopCommand);
+    }
+    let is_main = properties.main_pid() == Some(pid);
+    let is_signalled = stop_blocker(unit, &properties, !is_main).is_some()
+        && properties.restarts_automatically()
+        && (is_main || !is_shared);
+    (!is_signalled).then_some(SaveRisk::NoDropIn)
+}
+
+fn script_path(unit: &str) -> PathBuf {
+    DropIn::Stop.path(unit).with_file_name(SCRIPT_NAME)
+}
+
+fn stop_command(script: &Path, process: ProcessIdentity, program: &Path) -> Option<String> {
+    let quote = |path| Some(format!("\"{}\"", plain_path(path)?.replace('$', "$$")));
+    let ProcessIdentity { pid, start_ticks } = process;
+    let script = quote(script)?;
+    let program = quote(program)?;
+    // With the prefix +, the unit's variables would control a process of root.
+    Some(format!(
+        "ExecStop=-/bin/sh {script} {pid} {start_ticks} {program}"
+    ))
 }
 
 impl Systemd {
@@ -40,27 +123,45 @@ impl Systemd {
         guard: StopGuard,
         install: &Install,
     ) -> Result<(), ChangeError> {
-        let settings = match (guard, plain_path(install.program())) {
-            (StopGuard::LongerTimeout, _) => {
-                let properties = self.properties().await?;
-                let programs = install.executable_paths();
-                let is_wrapped = !properties
-                    .main_pid()
-                    .is_some_and(|it| proc::is_executing(it, &programs));
-                format!(
-                    "[Service]\n{}",
-                    missing_stop_settings(&properties, is_wrapped).join("\n")
-                )
-            }
-            (_, Some(path)) => format!("[Unit]\nConditionFileIsExecutable={path}"),
-            (_, None) => return Ok(()),
-        };
-        let text =
-            format!("# aegis-updates removes this file when its plan has ended.\n{settings}\n");
-        self.add(DropIn::Stop, &text).await
+        let mut lines =
+            vec!["# aegis-updates removes this file when its plan has ended.".to_owned()];
+        if guard != StopGuard::LongerTimeout
+            && let Some(path) = plain_path(install.program())
+        {
+            lines.push(format!("[Unit]\nConditionFileIsExecutable={path}"));
+        }
+        lines.push("[Service]".to_owned());
+        // An equal value may come from the file that this one replaces.
+        let timeout = parse_time_span(self.properties().await?.get("TimeoutStopUSec"));
+        if guard != StopGuard::StartCondition && timeout.is_some_and(|it| it <= MIN_STOP_TIMEOUT) {
+            lines.push(format!("TimeoutStopSec={}", MIN_STOP_TIMEOUT.as_secs()));
+        }
+        if matches!(guard, StopGuard::Wrapper | StopGuard::StopCommand) {
+            // A shell exits with these if SIGINT or SIGTERM has ended its child.
+            lines.push("SuccessExitStatus=130 143".to_owned());
+        }
+        if guard == StopGuard::StopCommand
+            && let Some(pid) = self.query_status(install).await?.pid
+            && let Some(process) = ProcessIdentity::from_pid(pid)
+        {
+            let script = script_path(&self.unit);
+            self.check_reloadable().await?;
+            super::drop_in::write(&script, SCRIPT)?;
+            lines.extend(stop_command(&script, process, install.program()));
+        }
+        self.add(DropIn::Stop, &(lines.join("\n") + "\n")).await
+    }
+
+    /// Whether a plan has left a file beside the unit.
+    pub(super) fn has_stop_guard(&self) -> bool {
+        DropIn::Stop.path(&self.unit).exists() || script_path(&self.unit).exists()
     }
 
     pub(crate) async fn remove_stop_guard(&self) -> Result<(), ChangeError> {
+        let script = script_path(&self.unit);
+        if script.exists() {
+            files::remove_durably(&script)?;
+        }
         self.remove(DropIn::Stop).await
     }
 }

@@ -38,7 +38,7 @@ pub struct Run {
 }
 
 impl Run {
-    fn is_same_as(&self, other: Self) -> bool {
+    pub fn is_same_as(&self, other: Self) -> bool {
         self.id == other.id && !self.is_from_another_boot(other.boot)
     }
 

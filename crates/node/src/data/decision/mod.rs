@@ -9,6 +9,7 @@
 //! `--accept-loss` covers the models that it names (`DataPolicy::accepts`). If it names `other-files`,
 //! it also covers `Layout::in_other_files`. `Facts::consent_covers` tests for both.
 
+pub(super) mod after_crash;
 mod conversion;
 pub(super) mod expiry;
 pub mod fence;
@@ -145,8 +146,17 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
         action,
         login: login.filter(|_| needs_export).cloned(),
         consent: consent(policy, models_of(&refused)),
+        is_only_in_memory: refused.iter().all(|loss| ends_with_process(facts, loss)),
         losses: refused,
     }))
+}
+
+/// Whether the records are gone once the running process exits, whichever binary follows it.
+fn ends_with_process(facts: &Facts, loss: &Loss) -> bool {
+    let is_in_files = matches!(loss.amount, Amount::Files(_));
+    let is_memory_model = facts.layout.in_memory.contains(&loss.model) && !is_in_files;
+    let is_volatile = facts.layout.storage == Storage::Memory || is_memory_model;
+    facts.live != Live::Stopped && (is_volatile || loss.is_unsaved())
 }
 
 /// Whether a newer binary fails to read stored records that the current one reads. An older binary

@@ -1,7 +1,7 @@
 //! Deletes the copies that have expired, and spare ones if space is short.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{CopyId, CopyKind, DataTask, Retained, Unknown, newest};
+use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, DataTask, Retained, Unknown, newest};
 
 use super::host::{DataHost, Process};
 use super::step::Step;
@@ -100,14 +100,38 @@ impl<H: DataHost> Step<'_, H> {
                 Some(copy) if copy.kind != CopyKind::WholeDirectory => {
                     self.records.retain_replaced(&id, self.host.unix_ms())
                 }
-                Some(_) | None => {
-                    self.host.delete(&id).await?;
-                    copies.retain(|copy| copy.id != id);
-                }
+                Some(_) | None => self.expire(&id, &mut copies).await?,
             }
         }
         self.records.schedule_expiry(&copies);
         self.store().await
+    }
+
+    /// Deletes the copy that stayed only for the crash watch, unless a crash or a loss keeps it.
+    pub(super) async fn expire_watched(&mut self, id: &CopyId) -> Result<(), Unknown> {
+        let mut copies = self.host.copies().await?;
+        if !self.records.retained().contains_key(id) {
+            self.expire(id, &mut copies).await?;
+        }
+        self.records.schedule_expiry(&copies);
+        Ok(())
+    }
+
+    /// Deletes a copy that no rollback can use, and removes it from `copies`. It stays if it may hold
+    /// what a crash has damaged, or what one may still damage (R24).
+    async fn expire(&mut self, id: &CopyId, copies: &mut Vec<CopyInfo>) -> Result<(), Unknown> {
+        // A rollback would restore an outdated `--back-up-data` copy.
+        let may_stay = copies
+            .iter()
+            .any(|copy| copy.id == *id && copy.kind != CopyKind::WholeDirectory);
+        let crash_ms = self.records.kept_for_crash(id, self.host.unix_ms());
+        if let Some(crash_ms) = crash_ms.filter(|_| may_stay) {
+            self.records.retain_replaced(id, crash_ms);
+        } else if !(may_stay && self.records.keep_while_watching(id)) {
+            self.host.delete(id).await?;
+            copies.retain(|copy| copy.id != *id);
+        }
+        Ok(())
     }
 }
 

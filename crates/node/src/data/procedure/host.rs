@@ -2,8 +2,10 @@
 //! and processes, and the simulation with a model.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::carry::Run;
 use aegis_updates_model::data::{
     Conversion, CopyId, CopyInfo, CopyKind, DataTask, Export, ExportMode, Exported, Fence, Files,
     Finding, Layout, MemoryState, OtherFiles, Reading, Trial, TrialOutcome, Unknown,
@@ -51,6 +53,16 @@ pub trait DataHost {
 
     /// Describes the memory of the database that `process` last found.
     async fn memory(&mut self) -> Result<MemoryState, Unknown>;
+
+    /// Identifies the process that `process` last found.
+    fn run(&self) -> Option<Run>;
+
+    /// Whether the stopped database has completed a save since this time. A database whose files do not
+    /// show that is taken to save when it is asked to stop.
+    async fn has_saved_since(&mut self, unix_ms: u64) -> bool;
+
+    /// Returns the models with a file that was last written in this period, and is empty or cut off.
+    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, Unknown>;
 
     async fn has_secrets(&mut self) -> Result<bool, Unknown>;
 

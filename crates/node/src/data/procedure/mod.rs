@@ -13,6 +13,7 @@
 mod carry;
 mod comparison;
 mod copies;
+mod crashes;
 pub mod host;
 mod other_files;
 mod preconditions;
@@ -30,6 +31,7 @@ mod wording_tests;
 
 pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};
 pub use self::copies::{check_room, expire_by_age, retire_whole_copies, whole_copy_of};
+pub use self::crashes::{check_after_crash, confirm_crash_findings};
 pub use self::prepare::{Prepared, protect, rehearse};
 pub use self::reboot::{RebootNote, export_for_reboot};
 pub use self::save::Purpose;

@@ -111,6 +111,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     async fn protect(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
+        let began_ms = self.host.unix_ms();
         let process = self.begin(task).await?;
         if self.records.is_uncountable() {
             return self.protect_uncountable(task).await;
@@ -131,6 +132,7 @@ impl<H: DataHost> Step<'_, H> {
         let (mut start, facts) = answer(self.host, facts, decide).await?;
         findings.append(&mut start.findings);
         self.record_decision(&facts, start, fence);
+        self.await_save(process, began_ms)?;
         Ok(Prepared {
             is_checked: true,
             findings,
@@ -209,7 +211,9 @@ impl<H: DataHost> Step<'_, H> {
     /// Completes an interrupted restore, and finds out whether the database can count its data.
     /// During a restart the process is not asked, because it may be an unverified binary.
     async fn begin(&mut self, task: &DataTask) -> Result<Process, Objection> {
+        let began_ms = self.host.unix_ms();
         let process = self.host.process().await?;
+        self.notice_crash(began_ms).await;
         self.finish_restores().await?;
         self.require_repair(task).await?;
         if self.records.restart().is_none()

@@ -96,6 +96,7 @@ pub async fn before_start(
     if is_restart {
         // This comes first, because a restore replaces the files that show what the process held.
         step.note_exit().await?;
+        step.check_save().await;
         step.finish_restores().await?;
         step.prepare_files(binary, process, purpose).await?;
         // Without data checks there is nothing to verify, so the restart ends here, unless the files

@@ -113,7 +113,11 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
         self.retain_lost_data(&restart, &verdict.findings);
-        let findings = self.records.end_compared(binary, reading, verdict.findings);
+        self.add_crash_findings(&restart, reading.as_ref(), &mut verdict.findings);
+        let findings = self
+            .records
+            .end_compared(binary, reading.clone(), verdict.findings);
+        self.watch_for_crashes(&restart, reading.as_ref());
         // Stored before any copy is deleted, because the restart refers to them.
         self.store().await?;
         // A copy that cannot be deleted now does not keep the node out. The next restart tries again.

@@ -4,23 +4,25 @@
 //! After a crash at any point, `delays_start_of` keeps a binary off half-restored files, and `needs`
 //! keeps the copies from being deleted.
 
+mod crash_watch;
 mod restart;
 mod retention;
 mod stored;
 mod transitions;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+pub use self::crash_watch::CrashWatch;
 pub use self::restart::{Origin, Pending, Restart};
 use self::stored::Stored;
 pub(super) use self::transitions::RestoresEnd;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::Generation;
 use aegis_updates_model::data::{
-    Baseline, Carry, DataStatus, DataTask, Finding, History, Objection, Reading, Retained, Start,
-    WrongState, models_of,
+    Baseline, Carry, CopyId, DataStatus, DataTask, Finding, History, Objection, Reading, Retained,
+    Start, WrongState, models_of,
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,6 +55,15 @@ pub struct Records {
     retained: Retained,
     /// When the next copy expires by age.
     next_expiry_unix_ms: Option<u64>,
+    /// What the verified node held, until its plan has ended.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    crash_watch: Option<CrashWatch>,
+    /// The copies that precede a crash, each with the time of the latest one. See `Records::kept_for_crash`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    crash_times: BTreeMap<CopyId, u64>,
+    /// See `DataStatus::restorable`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    restorable: BTreeMap<String, CopyId>,
 }
 
 impl Records {
@@ -145,7 +156,10 @@ impl Records {
     }
 
     pub fn status(&self) -> DataStatus {
-        let mut status = DataStatus::default();
+        let mut status = DataStatus {
+            restorable: self.restorable.clone(),
+            ..DataStatus::default()
+        };
         if let Some(restart) = &self.restart {
             status.missing = models_of(restart.missing());
         }

@@ -43,6 +43,12 @@ pub struct Attempts {
     /// When the data first could not be checked since the last start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unchecked_since_unix_ms: Option<u64>,
+    /// When the process was last seen before its stop, until the host has looked for its save.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) running_at_unix_ms: Option<u64>,
+    /// A process has exited without a confirmed save.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_unsaved_exit: bool,
 }
 
 /// One start of a binary. The next start that follows a decision replaces it.
@@ -147,6 +153,10 @@ impl Restart {
 
     pub const fn has_saved(&self) -> bool {
         !self.attempts().saved.is_empty()
+    }
+
+    pub const fn has_unsaved_exit(&self) -> bool {
+        self.attempts().has_unsaved_exit
     }
 
     pub fn start_fence(&self) -> Option<&Fence> {

@@ -30,16 +30,33 @@ impl Records {
     pub(crate) fn is_spare(&self, copy: &CopyInfo) -> bool {
         let is_expendable = copy.kind == CopyKind::Converted
             || copy.kind == CopyKind::Replaced && copy.id.number().is_some();
-        is_expendable && !self.retained.contains_key(&copy.id) && !self.needs(&copy.id)
+        let is_kept =
+            self.retained.contains_key(&copy.id) || self.crash_times.contains_key(&copy.id);
+        is_expendable && !is_kept && !self.needs(&copy.id)
     }
 
     /// Returns when a copy expires by age, if it does.
     pub(crate) fn expires_unix_ms(&self, copy: &CopyInfo) -> Option<u64> {
-        match self.retained.get(&copy.id) {
+        let until_ms = match self.retained.get(&copy.id) {
             Some(until_ms) => *until_ms,
             None => (copy.kind == CopyKind::Replaced)
                 .then(|| copy.created_unix_ms.saturating_add(REPLACED_KEPT_MS)),
-        }
+        }?;
+        let crash_ms = self.crash_times.get(&copy.id);
+        let after_crash_ms = crash_ms.map_or(0, |it| it.saturating_add(REPLACED_KEPT_MS));
+        Some(until_ms.max(after_crash_ms))
+    }
+
+    /// Keeps a copy for at least seven days after a crash. Unlike `retain_replaced`, this does not limit
+    /// the life of a copy that a rollback needs.
+    pub(crate) fn keep_for_crash(&mut self, copy: &CopyId, unix_ms: u64) {
+        self.crash_times.insert(copy.clone(), unix_ms);
+    }
+
+    /// Returns the time of the crash for which a copy must stay, although no rollback can use it.
+    pub(crate) fn kept_for_crash(&self, copy: &CopyId, now_ms: u64) -> Option<u64> {
+        let crash_ms = self.crash_times.get(copy).copied();
+        crash_ms.filter(|it| now_ms < it.saturating_add(REPLACED_KEPT_MS))
     }
 
     /// Numbers order the copies by age, so the next one exceeds all that are recorded or on disk.
@@ -65,6 +82,8 @@ impl Records {
     pub(crate) fn schedule_expiry(&mut self, remaining: &[CopyInfo]) {
         let exists = |id: &CopyId| remaining.iter().any(|copy| copy.id == *id);
         self.retained.retain(|id, _| exists(id));
+        self.crash_times.retain(|id, _| exists(id));
+        self.restorable.retain(|_, id| exists(id));
         let times = remaining.iter().filter_map(|it| self.expires_unix_ms(it));
         self.next_expiry_unix_ms = times.min();
     }

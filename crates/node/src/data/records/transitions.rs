@@ -9,8 +9,8 @@ use aegis_updates_model::data::{
 };
 use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
-use super::Records;
 use super::restart::{Attempts, LiveFiles, Origin, Pending, Restart, Started};
+use super::{CrashWatch, Records};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum RestoresEnd {
@@ -37,6 +37,8 @@ impl Restart {
             saved: Vec::new(),
             findings: Vec::new(),
             unchecked_since_unix_ms: None,
+            running_at_unix_ms: None,
+            has_unsaved_exit: false,
         })
     }
 
@@ -93,7 +95,9 @@ impl Records {
             Some(Restart::Planned(earlier)) if !is_running => {
                 origin.reading = earlier.origin.reading;
                 accepted.extend(earlier.accepted);
-                Restart::planned(origin, task)
+                let mut restart = Restart::planned(origin, task);
+                restart.attempts_mut().running_at_unix_ms = earlier.running_at_unix_ms;
+                restart
             }
             // The verified binary may have served since an earlier attempt, so the new count applies.
             Some(Restart::Planned(_)) | None => Restart::planned(origin, task),
@@ -107,6 +111,33 @@ impl Records {
         }
         self.clear_refusal(task, restart.last_binary());
         self.restart = Some(restart);
+    }
+
+    /// Records that the process still ran at this time, so that its stop must write a later save.
+    pub(crate) fn expect_save(&mut self, unix_ms: u64) -> Result<(), WrongState> {
+        self.attempts_mut()?.running_at_unix_ms = Some(unix_ms);
+        Ok(())
+    }
+
+    /// Whether `expect_save` was called, and the host has not looked for that save yet.
+    pub(crate) fn expects_save(&self) -> bool {
+        self.restart()
+            .is_some_and(|it| it.attempts().running_at_unix_ms.is_some())
+    }
+
+    /// Returns the time given to `expect_save`, once.
+    pub(crate) fn take_expected_save(&mut self) -> Option<u64> {
+        self.attempts_mut().ok()?.running_at_unix_ms.take()
+    }
+
+    /// Records that a process has exited without a confirmed save, in a restart or after it (R24).
+    pub(crate) fn record_unsaved_exit(&mut self, unix_ms: u64) {
+        if let Ok(attempts) = self.attempts_mut() {
+            attempts.has_unsaved_exit = true;
+        }
+        if let Some(copy) = self.crash_watch.as_mut().and_then(CrashWatch::record_exit) {
+            self.keep_for_crash(&copy, unix_ms);
+        }
     }
 
     /// Records what happens once the database has stopped. A recovery without a plan has made no
@@ -316,7 +347,10 @@ impl Records {
         if let Some(ended) = self.restart.take() {
             self.clear_refusal(ended.task(), binary);
             findings.extend_from_slice(&ended.attempts().findings);
+            findings.extend(ended.has_unsaved_exit().then_some(Finding::UnsavedExit));
         }
+        // The planned stop is no crash. An earlier crash still needs its comparison.
+        self.crash_watch.take_if(|it| !it.has_crashed());
         (self.writer, self.readable, self.file_history.cleared) = (Some(binary), None, None);
         findings
     }
@@ -344,5 +378,6 @@ impl Records {
     /// Forgets the restart and the verified data, which a database backup must not be compared with.
     pub(crate) fn forget_data(&mut self) {
         (self.restart, self.writer, self.last_reading) = (None, None, None);
+        self.crash_watch = None;
     }
 }

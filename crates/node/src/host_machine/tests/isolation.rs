@@ -8,7 +8,7 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::{Goal, PermitKind};
-use aegis_updates_model::fleet::observation::{IntentResult, Notice};
+use aegis_updates_model::fleet::observation::{IntentResult, Notice, UnsavedExit};
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::progress::Step;
 
@@ -132,7 +132,10 @@ fn isolated_host_starts_stopped_database() {
     harness.run_for(5_000);
     assert!(matches!(
         harness.notices().as_slice(),
-        [Notice::ActedIsolated { .. }]
+        [
+            Notice::Exited(UnsavedExit::Crash),
+            Notice::ActedIsolated { .. }
+        ]
     ));
     assert_eq!(harness.host.ledger.recovery, None);
 }
@@ -172,13 +175,20 @@ fn only_external_changes_are_reported_once() {
     harness.run_for(5_000);
     assert_eq!(
         harness.notices(),
-        Vec::<&Notice>::new(),
+        [&Notice::Exited(UnsavedExit::Crash)],
         "a restart by the built-in supervisor is not an external change"
     );
     harness.supervised = false;
     harness.model.pid = 78;
     harness.run_for(5_000);
-    assert_eq!(harness.notices().len(), 1);
+    assert!(matches!(
+        harness.notices().as_slice(),
+        [
+            Notice::Exited(_),
+            Notice::Exited(_),
+            Notice::ExternalChange { .. }
+        ]
+    ));
     // The supervisor starts only the installed binary, so any other is an external change.
     let mut harness = Harness::new();
     harness.model.running = Some(Digest::of(b"unknown binary"));

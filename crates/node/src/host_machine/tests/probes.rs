@@ -10,7 +10,9 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::limits::PROBE_AGE_MAX;
 use aegis_updates_model::fleet::intent::{Goal, PermitKind};
-use aegis_updates_model::fleet::observation::{Database, IntentResult, Notice, Report};
+use aegis_updates_model::fleet::observation::{
+    Database, IntentResult, Notice, Report, UnsavedExit,
+};
 use aegis_updates_model::plans::progress::Step;
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, update};
@@ -172,7 +174,7 @@ fn own_start_is_not_an_external_change() {
     assert_eq!((harness.start_count, harness.crash_at), (1, None));
     harness.contact = true;
     harness.run_for(5_000);
-    assert_eq!(harness.notices(), Vec::<&Notice>::new());
+    assert_eq!(harness.notices(), [&Notice::Exited(UnsavedExit::Crash)]);
 }
 
 #[test]

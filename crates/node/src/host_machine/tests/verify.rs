@@ -282,7 +282,7 @@ fn crash_during_soak_is_reported_and_restarts_the_soak() {
     assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
     let notices = harness.notices();
     assert!(
-        matches!(&notices[..], [Notice::ActedIsolated { detail }] if detail.ends_with("signal 11")),
+        matches!(&notices[..], [Notice::Exited(_), Notice::ActedIsolated { detail }] if detail.ends_with("signal 11")),
         "{notices:?}"
     );
 }

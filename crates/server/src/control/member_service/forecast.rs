@@ -119,6 +119,7 @@ impl MemberService {
             node.forecast = forecast.under(&spec.data);
             // The hosts' cautions already have the other causes.
             let mut cautions = Vec::from_iter(node.forecast.erasure_warning());
+            cautions.extend(node.forecast.save_risk.map(|it| it.to_string()));
             if spec.kind() != Kind::Rollback {
                 let is_restart = spec.kind() == Kind::Restart;
                 cautions.extend(

@@ -25,6 +25,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_managers::find_save_risk;
 use aegis_updates_host_managers::service::detect::DetectedManager;
 use aegis_updates_host_managers::service::systemd;
 use aegis_updates_host_os::installation::install::Install;
@@ -83,7 +84,7 @@ pub struct Adoption {
     pub configs: Vec<GeneratedConfig>,
     /// The ports of the databases that `--set-up` does not include.
     pub left_out: Vec<u16>,
-    /// The warnings about one-way peers on this host. Empty without `--set-up`.
+    /// The warnings about one-way peers and unsafe stops on this host. Empty without `--set-up`.
     pub warnings: Vec<String>,
     /// The hosts of the databases' remote peers. Empty without `--set-up`.
     pub other_hosts: Vec<OtherHost>,
@@ -142,7 +143,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             });
         }
     }
-    let warnings = one_way_peers::warnings(&replicas);
+    let mut warnings = one_way_peers::warnings(&replicas);
     // If the operator has turned the export off for one node, it stays off for the others.
     let is_allowed = |it: &Config| {
         ![it.database.export_at_shutdown, it.database.carry_secrets].contains(&Some(false))
@@ -175,6 +176,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             is_aegis: database.profile.is_none(),
             moves_to,
         };
+        let save_risk = find_save_risk(database.pid, detected.moves_to.is_some());
         let port_offset = match instance_name(&path).filter(|_| existing.is_none()) {
             Some(_) if options.set_up => ports.reserve(0),
             Some(_) => ports.reserve(position(database)),
@@ -185,14 +187,20 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             is_exposed,
             is_advertised,
         };
-        generate(
+        let mut config = generate(
             database,
             detected,
             path,
             existing.is_some(),
             &network,
             exports_at_shutdown,
-        )
+        )?;
+        match save_risk {
+            Some(risk) if options.set_up => warnings.push(format!("{}: {risk}.", config.node.name)),
+            Some(risk) => config.summary.push(format!("warning: {risk}.")),
+            None => {}
+        }
+        Ok(config)
     });
     let configs = configs.collect::<anyhow::Result<_>>()?;
     Ok(Adoption {

@@ -23,6 +23,7 @@ use super::data_directory::DataDirectory;
 use super::error::Error;
 use super::host;
 use super::identity::{self, Identity, PendingJoin};
+use super::own_files::OwnDirectory;
 use crate::config::Config;
 use crate::migration;
 
@@ -147,12 +148,14 @@ pub(crate) fn check_leftovers(config: &Config) -> Result<(), files::Error> {
 }
 
 fn check_identity(config: &Config, dirs: &DataDirectory) -> Result<Option<Identity>, Damage> {
+    let store = OwnDirectory::root(&dirs.data_dir).join("raft/db");
     match Identity::load(&dirs.data_dir, &config.node.name) {
-        Ok(None) if !list(&dirs.raft.join("db")).is_empty() => Err(Repair::ReplaceMembership
-            .invalid(
+        Ok(None) if !list(&dirs.raft.join("db")).is_empty() && !store.is_foreign() => {
+            Err(Repair::ReplaceMembership.invalid(
                 dirs.data_dir.join("member.json"),
                 "the file is missing, but this host has a Raft store",
-            )),
+            ))
+        }
         Ok(identity) => Ok(identity),
         Err(identity::Error::Io(error)) => Err(Repair::ReplaceMembership.unreadable(error)),
         // The configuration is wrong, which the callers report.

@@ -274,6 +274,8 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     };
     let firewall = obstacle.map(|it| format!("plans will be refused, because {it}"));
     let kill_timeout = check_kill_timeout(config, path).await;
+    let save_risk = pid.and_then(|pid| host::process_manager(config, path).ok()?.save_risk(pid));
+    let save_risk = save_risk.map(|it| it.to_string());
     let in_memory = pid
         .filter(|_| config.database.adapter == Adapter::Aegis)
         .and_then(super::database_setup::memory_warning);
@@ -282,6 +284,7 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
         ("firewall", firewall.as_deref()),
         ("data directory", in_memory),
         ("kill timeout", kill_timeout.as_deref()),
+        ("save at stop", save_risk.as_deref()),
         ("start at boot", boot.as_deref()),
         ("certificate renewal", expiring.as_deref()),
         ("database user", same_user),

@@ -8,7 +8,10 @@ use aegis_updates_model::data::copy::CopyKind;
 use aegis_updates_model::data::reading::{Amount, Loss};
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
+use aegis_updates_node::data::host::DataHost;
 use aegis_updates_node::data::procedure::{self, Prepared};
+use aegis_updates_node::data::records::CrashWatch;
+use aegis_updates_node::host_machine::DataOutcome;
 
 use super::database::{CONVERTED_MODEL, OPAQUE_FILE, SERIES};
 use super::host::{Data, ModelHost, complete};
@@ -70,10 +73,9 @@ impl ModelHost<'_> {
     pub fn verify(&mut self) -> Result<Vec<Finding>, Objection> {
         let data = &mut self.host.data;
         data.step = StepFacts::default();
-        let (has_started, earlier) = (
-            data.records.has_started(),
-            data.records.unreported().to_vec(),
-        );
+        let has_started = data.records.has_started();
+        let after_crash = data.records.crash_watch().map(CrashWatch::findings);
+        let earlier = [data.records.unreported(), after_crash.unwrap_or_default()].concat();
         let result = complete(procedure::verify(self));
         let data = &mut self.host.data;
         if let Ok(findings) = &result
@@ -98,6 +100,29 @@ impl ModelHost<'_> {
             _ => {}
         }
         result
+    }
+
+    /// Runs the daemon's check for a crash, if it has anything to do.
+    pub fn check_after_crash(&mut self, is_needed: bool) -> Vec<Finding> {
+        let Some(watch) = self.host.data.records.crash_watch() else {
+            return Vec::new();
+        };
+        let earlier = watch.findings().to_vec();
+        let is_followed = watch.run().is_some() && watch.run() == self.run();
+        if is_followed && is_needed && earlier.is_empty() {
+            return Vec::new();
+        }
+        self.host.data.step = StepFacts::default();
+        let findings = complete(procedure::check_after_crash(self, is_needed));
+        let findings = findings
+            .ok()
+            .filter(|_| !self.is_killed)
+            .unwrap_or_default();
+        // Clients may write between the count and the report, so only `late_failures` judges these.
+        let lost = DataOutcome::from_findings(&findings).lost.into_iter();
+        let reported = &mut self.host.data.promises.reported;
+        reported.extend(lost.map(|it| it.model));
+        findings
     }
 
     /// A refusal names only losses that a restart by hand would have too.
@@ -254,11 +279,13 @@ impl Data {
             return self.has_content(WIDGETS);
         }
         // A model's file may be gone or unreadable although clients had deleted all its records.
-        model != SERIES
-            && self
-                .files
-                .get(model)
-                .is_none_or(|file| file.rows.is_empty())
+        self.is_in_memory
+            || self.ever_torn.contains(model)
+            || model != SERIES
+                && self
+                    .files
+                    .get(model)
+                    .is_none_or(|file| file.rows.is_empty())
             || model == CONVERTED_MODEL && self.files.contains_key(OPAQUE_FILE)
             || self.lacks(model)
             || self.promises.exposed.contains(model)

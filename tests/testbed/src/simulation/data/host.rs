@@ -2,6 +2,7 @@
 //! fail, and the daemon may be killed at any of them.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
@@ -66,6 +67,14 @@ pub struct Data {
     pub has_failed_verification: bool,
     /// The database has its own replication log, and so allows no restore.
     pub has_own_log: bool,
+    /// The database has no data directory, so `files` ends with its process.
+    pub is_in_memory: bool,
+    /// When a stop last ended with its save.
+    pub saved_at_ms: Option<u64>,
+    /// The models whose file a crash has left empty. The next start overwrites that evidence.
+    pub torn: BTreeSet<&'static str>,
+    /// The models whose file was torn at any time in the run.
+    pub ever_torn: BTreeSet<&'static str>,
     pub step: StepFacts,
     pub promises: Promises,
     pub settings: HostSettings,
@@ -93,6 +102,14 @@ impl Data {
             promises: Promises::new(content.into()),
             ..Self::default()
         }
+    }
+
+    /// Empties a model's file, as a crash during its rewrite does.
+    pub fn tear(&mut self, model: &'static str) {
+        self.files.insert(model, File::default());
+        self.promises.acknowledged.insert(model, Rows::new());
+        self.torn.insert(model);
+        self.ever_torn.insert(model);
     }
 
     /// Records a change to the vault in its file.
@@ -272,7 +289,10 @@ impl DataHost for ModelHost<'_> {
                 .as_slice(),
         );
         Layout {
-            storage: Storage::Directory,
+            storage: match self.host.data.is_in_memory {
+                true => Storage::Memory,
+                false => Storage::Directory,
+            },
             restorable: &(&names(&STORED_MODELS) | &names(&[SERIES])) | &added,
             in_other_files: added,
             in_memory: names(&[VAULT]),
@@ -306,16 +326,28 @@ impl DataHost for ModelHost<'_> {
 
     async fn memory(&mut self) -> Result<MemoryState, Unknown> {
         self.operate()?;
-        let data = &self.host.data;
-        let run = Run {
-            id: (0, data.started_at),
-            started_unix_ms: data.started_at,
-            boot: None,
-        };
         Ok(MemoryState {
-            run: self.host.model.running.is_some().then_some(run),
-            written_unix_ms: data.vault_written_at,
+            run: self.run(),
+            written_unix_ms: self.host.data.vault_written_at,
         })
+    }
+
+    fn run(&self) -> Option<Run> {
+        let started_at = self.host.data.started_at;
+        self.host.model.running.is_some().then_some(Run {
+            id: (0, started_at),
+            started_unix_ms: started_at,
+            boot: None,
+        })
+    }
+
+    async fn has_saved_since(&mut self, unix_ms: u64) -> bool {
+        self.host.data.saved_at_ms >= Some(unix_ms)
+    }
+
+    async fn torn_models(&mut self, _: Range<u64>) -> Result<BTreeSet<String>, Unknown> {
+        self.operate()?;
+        Ok(names(&Vec::from_iter(self.host.data.torn.iter().copied())))
     }
 
     async fn has_secrets(&mut self) -> Result<bool, Unknown> {

@@ -64,7 +64,11 @@ pub(super) fn describe(
     let describe = |(name, was_opened): (&str, _)| {
         let File { rows, .. } = files.get(name)?;
         let bytes = match name {
-            LOG => rows.values().map(|it| format!("put {it}\n")).collect(),
+            // A record is longer than a header, whose content the host does not compare.
+            LOG => {
+                let record = |(key, value)| format!("put keys/{key:020} = {value:020}\n");
+                rows.iter().map(record).collect()
+            }
             _ => format!("{:?}", Vec::from_iter(rows.values())),
         };
         let mut file = OtherFile::of(bytes.as_bytes());

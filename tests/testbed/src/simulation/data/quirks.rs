@@ -174,6 +174,7 @@ impl ModelHost<'_> {
         self.finish_long_request();
         self.save_memory();
         self.save_at_stop();
+        self.host.data.saved_at_ms = Some(self.now_ms);
         self.host.data.check_stop();
     }
 }

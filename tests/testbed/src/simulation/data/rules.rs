@@ -190,6 +190,12 @@ impl Data {
     pub fn start(&mut self, binary: Digest, conduct: Conduct) {
         self.check_log_matches(conduct);
         self.unsaved_widgets.clear();
+        self.torn.clear();
+        if self.is_in_memory {
+            // A crash has lost the records, or `check_stop` has checked the consent.
+            self.files.clear();
+            self.promises.acknowledged.clear();
+        }
         let promises = &mut self.promises;
         let is_whole = !promises.is_half_restored;
         promises.require("R5", is_whole, "starts on half-restored files", "");
@@ -220,6 +226,13 @@ impl Data {
         promises.stopped_with.extend(vault);
         let is_allowed = promises.are_secrets_in(&self.export);
         promises.require("R1", is_allowed, "stops a process that holds the", VAULT);
+        // The rollback of an unverified process needs no consent, because it has no copy to return to.
+        if self.is_in_memory && !self.records.has_started() {
+            for model in STORED_MODELS {
+                let is_allowed = self.memory[model].is_empty() || promises.accepted.contains(model);
+                promises.require("R1", is_allowed, "stops a process that holds all", model);
+            }
+        }
     }
 
     /// A verified process has the secrets of the one that was stopped.

@@ -513,8 +513,13 @@ impl World {
             return;
         };
         let database = self.database(id);
+        let mut stored_probe = machine.memory.probe.clone();
+        let is_crash_looping = stored_probe.as_mut().is_some_and(|probe| {
+            probe.database = database.clone();
+            machine.memory.is_crash_looping(probe)
+        });
         let mut sample = Sample {
-            healthy: database.healthy,
+            healthy: database.healthy && !is_crash_looping,
             version: database.version,
             digest: database.digest,
             ready: member.host.ready,
@@ -529,6 +534,8 @@ impl World {
             step: machine.ledger.step(),
             remarks: Remarks {
                 problem: machine.ledger.missing_data.clone(),
+                crashes: Some(machine.ledger.crash_count()),
+                rolls_back_at_exit: Some(machine.ledger.rolls_back_at_exit()),
                 data: member.host.data.records.status(),
                 ..Remarks::default()
             },

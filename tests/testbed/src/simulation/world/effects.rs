@@ -236,7 +236,7 @@ impl World {
                 self.hand_over(id)?;
                 self.apply_to_model(id, operation)
             }
-            Effect::CheckBackup { .. } | Effect::RemovePrepared => {
+            Effect::CheckBackup { .. } | Effect::RemovePrepared | Effect::SetStartLock { .. } => {
                 self.apply_to_model(id, operation)
             }
             Effect::BackUp { digest, .. } => {

@@ -9,7 +9,7 @@ use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_node::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_node::host_machine::{
-    DataCopy, DataEffect, DataOutcome, Failure, Input, LaunchConfig, Protection,
+    DataCopy, DataEffect, DataOutcome, Effect, Failure, Input, LaunchConfig, Protection,
 };
 
 use super::World;
@@ -206,6 +206,9 @@ impl World {
                     model.serve_client();
                 }
             });
+            if is_polled {
+                self.check_after_crash(id);
+            }
             if is_polled && self.actor_random.percent(5) {
                 self.catch_up(id);
             }
@@ -215,9 +218,37 @@ impl World {
         }
     }
 
+    /// Whether the host keeps its export, and watches for crashes.
+    fn needs_crash_protection(&self, id: MemberId) -> bool {
+        let member = self.member(id);
+        let machine = member.agent.machine.as_ref();
+        member.state.active_plan().is_some() || machine.is_none_or(|it| it.is_failing())
+    }
+
+    /// Runs the daemon's check of the files after a crash.
+    fn check_after_crash(&mut self, id: MemberId) {
+        // The step of the data checks that is running holds their lock.
+        let running = self.member(id).agent.running.as_ref();
+        if running.is_some_and(|it| matches!(it.effect, Effect::Data(_))) || !self.is_awake(id) {
+            return;
+        }
+        let is_needed = self.needs_crash_protection(id);
+        let findings = self.with_data(id, |it| it.check_after_crash(is_needed));
+        let Some(findings) = findings.filter(|it| !it.is_empty()) else {
+            return;
+        };
+        let outcome = DataOutcome::from_findings(&findings);
+        self.send_input(id, Input::CrashChecked(outcome));
+        if self.is_awake(id) {
+            self.with_data(id, |it| {
+                complete(procedure::confirm_crash_findings(it, &findings))
+            });
+        }
+    }
+
     /// Runs the daemon's check for an unplanned restart.
-    fn catch_up(&mut self, id: MemberId) {
-        let is_plan_active = self.member(id).state.active_plan().is_some();
+    pub fn catch_up(&mut self, id: MemberId) {
+        let is_needed = self.needs_crash_protection(id);
         let losses = self.with_data(id, |model| {
             let records = &model.host.data.records;
             if !model.config.uses_vault
@@ -226,7 +257,7 @@ impl World {
             {
                 return Vec::new();
             }
-            let _ = complete(procedure::catch_up(model, is_plan_active));
+            let _ = complete(procedure::catch_up(model, is_needed));
             let mut losses = procedure::lost_in_crash(&model.host.data.records);
             losses.retain(|_| !model.is_killed);
             losses

@@ -36,6 +36,7 @@ impl Apply for Observation {
             Report::Noticed(Notice::DataLost(_)) => Cluster::THIRD,
             Report::Statements(_) => Cluster::FIFTH,
             Report::SteppedAside => Cluster::SIXTH,
+            Report::Noticed(Notice::Exited(_)) => Cluster::SEVENTH,
             _ => Cluster::FIRST,
         }
     }
@@ -397,6 +398,7 @@ fn record_notice(
         // Only the database's status changed, and the caller has stored it.
         Notice::Changed => {}
         Notice::DataLost(loss) => data_checks::record_loss(state, context, name, loss)?,
+        Notice::Exited(exit) => data_checks::record_unsaved_exit(state, name, *exit)?,
         // The host acted on its own, without a quorum or outside any plan.
         Notice::ActedIsolated { detail } => {
             context.facts.push(Fact::ActedIsolated {
@@ -411,15 +413,20 @@ fn record_notice(
                 node: name.clone(),
                 detail: detail.clone(),
             });
-            let is_paused = |plan: &&Plan| matches!(plan.status, plan::Status::Paused { .. });
+            let is_paused = |plan: &Plan| matches!(plan.status, plan::Status::Paused { .. });
+            // An automatic rollback would overwrite the change, so this replaces a pause that allows one.
+            let must_pause = |plan: &&Plan| !is_paused(plan) || plan.is_paused_for_alarm;
             // The plan was validated against the running binary, and could downgrade another one.
             let is_covered = |plan| runs_same_binary && covers_late_drift(state, plan, name);
-            let running_plan = state.active_plan_of(name).filter(|plan| !is_paused(plan));
+            let running_plan = state.active_plan_of(name).filter(must_pause);
             if let Some(id) = running_plan.filter(|it| !is_covered(it)).map(|it| it.id) {
                 let detail = state.stored_text().changed_externally(name, detail);
                 transition_plan(state, context, id, |plan| {
-                    // A pending rollback notice means that quorum was lost.
-                    plan.pause(plan.rollback_notice_until_run_ms.is_some())?;
+                    if !is_paused(plan) {
+                        // A pending rollback notice means that quorum was lost.
+                        plan.pause(plan.rollback_notice_until_run_ms.is_some())?;
+                    }
+                    plan.is_paused_for_alarm = false;
                     plan.detail = Some(detail);
                     Ok(())
                 })?;

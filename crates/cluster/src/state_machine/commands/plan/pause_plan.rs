@@ -30,7 +30,8 @@ impl Apply for PausePlan {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let id = self.plan;
         let plan = state.plan(id)?;
-        if matches!(plan.status, Status::Paused { .. }) {
+        let is_paused = matches!(plan.status, Status::Paused { .. });
+        if is_paused && !plan.is_paused_for_alarm {
             return Ok(Reply::Unchanged);
         }
         // This deadline is set only while an automatic rollback after a quorum loss is pending.
@@ -41,7 +42,11 @@ impl Apply for PausePlan {
             None => state.stored_text().paused_by(actor_name(&actor)),
         };
         transition_plan(state, context, id, |plan| {
-            plan.pause(quorum_lost)?;
+            if !is_paused {
+                plan.pause(quorum_lost)?;
+            }
+            // The pause is now the operator's, so no node is rolled back until the plan resumes.
+            plan.is_paused_for_alarm = false;
             plan.detail = Some(detail);
             Ok(())
         })?;

@@ -3,6 +3,7 @@
 //! Aegis skips a file that it cannot read, and reports no error.
 
 pub(super) mod database;
+pub mod exit;
 pub(crate) mod model_files;
 pub(super) mod series;
 pub(super) mod settled;

@@ -112,7 +112,7 @@ fn version(file: &File) -> io::Result<(u64, Duration)> {
     Ok((metadata.size(), modified.unwrap_or_default()))
 }
 
-fn read_extent(mut file: &File, extent: Extent, bytes: u64) -> io::Result<Vec<u8>> {
+pub(super) fn read_extent(mut file: &File, extent: Extent, bytes: u64) -> io::Result<Vec<u8>> {
     let mut text = Vec::new();
     file.rewind()?;
     match extent {

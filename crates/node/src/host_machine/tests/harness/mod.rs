@@ -191,6 +191,7 @@ impl Harness {
                 is_plan_irreversible: false,
                 cannot_record_loss: false,
                 can_report_own_fault: true,
+                handles_late_failures: true,
                 statements: Default::default(),
                 spread: Default::default(),
             },

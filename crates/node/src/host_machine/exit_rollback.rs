@@ -1,0 +1,181 @@
+//! Rolls a failed node back when its process next exits, if only data in that process's memory has
+//! blocked the automatic rollback (R23 in `docs/internals/invariants.md`).
+//!
+//! A process manager restarts a database faster than a probe notices the exit, and clients would fill
+//! the new process's memory again. The host therefore takes the start lock while the process still runs.
+//! It never stops that process (R1). If the rollback cannot proceed after the exit, the host starts the
+//! failed release again, as the manager would have.
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::fleet::intent::{Goal, Intent};
+use serde::{Deserialize, Serialize};
+
+use super::action::Effect;
+use super::context::{Flow, StepContext};
+use super::input::{EffectOutput, Failure, HealthProbe};
+use super::ledger::{EffectOwner, IsolatedRecovery, Ledger};
+use super::memory::Host;
+use super::{data_checks, restore, revert, swap};
+
+/// How often the rollback is tried after one exit, if its data checks cannot run.
+const ATTEMPTS_MAX: u32 = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RollbackAtExit {
+    failed: Digest,
+    target: Digest,
+    stage: Stage,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+enum Stage {
+    /// Ends when the start lock is taken.
+    Locking,
+    /// Ends when the target is installed, the attempts have failed, or another plan takes over.
+    Locked { attempts: u32 },
+    /// Starts the failed release again if it is down.
+    Resuming,
+    /// Ends when the start lock is released.
+    Unlocking,
+}
+
+impl Ledger {
+    /// Whether the host rolls the node back when its process next exits.
+    pub fn rolls_back_at_exit(&self) -> bool {
+        self.rollback_at_exit
+            .is_some_and(|it| matches!(it.stage, Stage::Locking | Stage::Locked { .. }))
+    }
+}
+
+impl Host {
+    /// Whether the node is unhealthy or awaits its rollback. The host then keeps the export of the
+    /// secrets and watches for crashes, even after the plan has ended.
+    pub fn is_failing(&self) -> bool {
+        let probe = self.memory.probe.as_ref();
+        probe.is_none_or(|it| !it.database.healthy) || self.ledger.rollback_at_exit.is_some()
+    }
+}
+
+/// Makes one transition. Returns `None` if the normal work should continue.
+pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
+    let pending = context.ledger.rollback_at_exit?;
+    let probe = context.memory.probe.clone()?;
+    let installed = probe.database.installed?;
+    if installed != pending.failed && pending.stage != Stage::Unlocking {
+        // A file that an operator has overwritten keeps its mode, and so the lock.
+        if context.ledger.external_binary == Some(installed) {
+            return Some(enter(context, Stage::Unlocking));
+        }
+        // The rollback or plan that has installed the binary is also responsible for its start.
+        context.ledger.rollback_at_exit = None;
+        return None;
+    }
+    if context.ledger.rolls_back_at_exit() && is_superseded(context) {
+        return Some(enter(context, Stage::Resuming));
+    }
+    let is_retry_due = context.now.ms >= context.memory.restore_retry_at_ms;
+    let has_exited = probe.is_down() && !probe.manager.stopped_by_operator;
+    match pending.stage {
+        Stage::Locking => Some(set_lock(context, true)),
+        Stage::Locked { attempts } => {
+            let is_idle = context.work().is_none_or(|work| work.is_answered());
+            (has_exited && is_idle && is_retry_due)
+                .then(|| attempt(context, &probe, pending.target, attempts))
+        }
+        Stage::Resuming if has_exited => {
+            data_checks::expect_unplanned_start(context);
+            let start = swap::unplanned_start(context, pending.failed);
+            Some(context.run_effect(EffectOwner::Cleanup, start))
+        }
+        Stage::Resuming => Some(enter(context, Stage::Unlocking)),
+        Stage::Unlocking => is_retry_due.then(|| set_lock(context, false)),
+    }
+}
+
+/// Whether an operator has since given the node other work than a rollback, or has disarmed it.
+fn is_superseded(context: &StepContext) -> bool {
+    let applied = context.memory.applied.as_ref();
+    let has_other_work = context.work().is_some_and(|work| {
+        let Intent { goal, restart, .. } = &work.intent;
+        let stages_rollback = matches!(goal, Goal::Stage { url: None, .. }) && !restart;
+        !(work.is_rollback() || stages_rollback || *goal == Goal::Revert)
+    });
+    has_other_work || applied.is_some_and(|it| it.observe_only)
+}
+
+fn attempt(context: &mut StepContext, probe: &HealthProbe, target: Digest, attempts: u32) -> Flow {
+    let has_failed = attempts > 0 && context.ledger.recovery == Some(IsolatedRecovery::Restored);
+    if has_failed || attempts >= ATTEMPTS_MAX {
+        return enter(context, Stage::Resuming);
+    }
+    let attempts = attempts + 1;
+    enter(context, Stage::Locked { attempts });
+    context.ledger.recovery = None;
+    restore::begin_restore(context, probe, Some(target))
+}
+
+fn set_lock(context: &mut StepContext, is_locked: bool) -> Flow {
+    context.run_effect(EffectOwner::Cleanup, Effect::SetStartLock { is_locked })
+}
+
+fn enter(context: &mut StepContext, stage: Stage) -> Flow {
+    if let Some(pending) = &mut context.ledger.rollback_at_exit {
+        pending.stage = stage;
+    }
+    Flow::Continue
+}
+
+/// Follows the result of any effect.
+pub(super) fn record_result(
+    context: &mut StepContext,
+    effect: &Effect,
+    result: &Result<EffectOutput, Failure>,
+) {
+    let stage = context.ledger.rollback_at_exit.map(|it| it.stage);
+    let next = match (effect, result) {
+        (_, Err(failure)) if failure.ends_with_process => return schedule(context),
+        (Effect::SetStartLock { is_locked: true }, Ok(_)) => Stage::Locked { attempts: 0 },
+        // The lock may have taken effect nevertheless.
+        (Effect::SetStartLock { is_locked: true }, Err(_)) => Stage::Resuming,
+        (Effect::SetStartLock { is_locked: false }, Ok(_)) => {
+            context.ledger.rollback_at_exit = None;
+            return;
+        }
+        (Effect::SetStartLock { is_locked: false }, Err(_)) => {
+            let retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
+            context.memory.restore_retry_at_ms = retry_at_ms;
+            return;
+        }
+        (Effect::Start { .. }, _) if stage == Some(Stage::Resuming) => Stage::Unlocking,
+        _ => return,
+    };
+    enter(context, next);
+}
+
+/// Schedules the rollback that was just refused, if it was automatic and the node has failed.
+fn schedule(context: &mut StepContext) {
+    let applied = context.memory.applied.as_ref();
+    let is_allowed = applied.is_some_and(|it| it.handles_late_failures);
+    let Some((work, probe)) = context.work().zip(context.memory.probe.as_ref()) else {
+        return;
+    };
+    let Goal::Rollback {
+        target,
+        is_unhealthy,
+        must_keep_writes: true,
+    } = &work.intent.goal
+    else {
+        return;
+    };
+    let has_failed = *is_unhealthy || context.ledger.crash_count() > 0;
+    // One node of a hard fork must not change its version alone.
+    let is_possible = is_allowed && has_failed && !work.intent.hard_fork;
+    let failed = probe.database.installed;
+    if let Some(failed) = failed.filter(|it| is_possible && *it != target.digest) {
+        context.ledger.rollback_at_exit = Some(RollbackAtExit {
+            failed,
+            target: target.digest,
+            stage: Stage::Locking,
+        });
+    }
+}
