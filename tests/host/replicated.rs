@@ -8,8 +8,8 @@ use aegis_updates_host::agent::effects::HostEffects;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{self, ReadinessSwitch};
 use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host::protection::Protector;
 use aegis_updates_host::protection::launcher::Helper;
+use aegis_updates_host::protection::{Protector, Site};
 use aegis_updates_host::supervisor::{BuiltinManager, Settings};
 use aegis_updates_host_database::adapter::{Adapter, Http};
 use aegis_updates_host_database::copies::{DataDir, Store};
@@ -39,8 +39,11 @@ fn manager(root: &Path, port: &Port) -> Arc<BuiltinManager> {
 }
 
 pub fn protector(root: &Path, port: &Port, settings: Value) -> Protector {
-    Protector {
-        stop_unit: None,
+    Protector::new(site(root, port, settings), None)
+}
+
+pub fn site(root: &Path, port: &Port, settings: Value) -> Site {
+    Site {
         adapter: adapter(settings),
         process: manager(root, port),
         link: Arc::new(FakeCluster::new()),
@@ -57,7 +60,7 @@ pub fn protector(root: &Path, port: &Port, settings: Value) -> Protector {
         carries_secrets: false,
         clients_wait: true,
         readiness: ReadinessSwitch::new(readiness::State::Ready, ""),
-        memory: Default::default(),
+        digests: Arc::default(),
     }
 }
 

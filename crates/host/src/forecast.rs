@@ -16,8 +16,8 @@ use crate::helper::file_jobs::Location;
 use crate::protection::catalog::Catalog;
 use crate::protection::peers::local_settings;
 use crate::protection::preview::DataPreview;
+use crate::protection::secrets::volatile;
 use crate::protection::settings::NextStart;
-use crate::protection::volatile;
 
 pub struct Forecaster<'a> {
     pub catalog: &'a Catalog,

@@ -247,7 +247,7 @@ impl Driver {
                     return Ok(());
                 };
                 if let Some(protector) = self.effects.protector() {
-                    protector.note_probe(&probe);
+                    protector.standby.note_probe(&probe);
                 }
                 let previous = background.latest_probe.replace(probe.clone());
                 self.update_readiness(background);
@@ -291,7 +291,9 @@ impl Driver {
     ) -> Result<(), files::Error> {
         let mut actions: VecDeque<Action> = advance(&mut self.host, input, self.clock.now()).into();
         if let Some(protector) = self.effects.protector() {
-            protector.note_progress(self.host.is_restart_progressing(self.clock.now().ms));
+            protector
+                .fence
+                .note_progress(self.host.is_restart_progressing(self.clock.now().ms));
             protector.note_failing(self.host.is_failing());
         }
         while let Some(action) = actions.pop_front() {
@@ -545,7 +547,7 @@ async fn send_reports(
         // The report is repeated until the log has it, so a crash cannot separate the two.
         if matches!(&observation.report, Report::Statements(it) if it.verdict == Verdict::Rose)
             && let Some(protector) = effects.protector()
-            && let Err(why) = protector.note_failing_statements().await
+            && let Err(why) = protector.standby.note_failing_statements().await
         {
             tracing::warn!(%why, "cannot record that replicated writes may be missing");
         }

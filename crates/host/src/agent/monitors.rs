@@ -13,6 +13,8 @@ use tokio::time::sleep;
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
+use crate::protection::CrashMonitor;
+use crate::protection::secrets::SecretsMonitor;
 
 /// How often to check that the process manager is running. Without it, the database would stay down
 /// after its next crash.
@@ -41,7 +43,7 @@ pub(super) fn spawn(
 
 async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector()
-        && protector.record_first_evaluation().await.is_none()
+        && protector.settings.record_first_evaluation().await.is_none()
     {
         sleep(MANAGER_CHECK_INTERVAL * 5).await;
     }
@@ -50,8 +52,8 @@ async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
 /// Keeps the process manager's commands from waiting for the listener.
 async fn monitor_commands(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
-        let is_urgent = match protector.unblock_commands().await {
-            Ok(()) => protector.link.active_plan().is_some(),
+        let is_urgent = match protector.fence.unblock_commands().await {
+            Ok(()) => protector.site.link.active_plan().is_some(),
             Err(why) => {
                 tracing::warn!(%why, "cannot reset the connection of a command that delays the restart");
                 false
@@ -72,7 +74,7 @@ async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
         let due_ms = boot_clock::now_ms() + MANAGER_CHECK_INTERVAL.as_millis() as u64;
         sleep(MANAGER_CHECK_INTERVAL).await;
         if boot_clock::now_ms() > due_ms + PAUSE_MAX_MS
-            && let Err(why) = protector.note_pause().await
+            && let Err(why) = protector.standby.note_pause().await
         {
             tracing::warn!(%why, "cannot record that the host did not run");
         }
@@ -124,13 +126,14 @@ async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSe
     let Some(protector) = effects.protector() else {
         return;
     };
+    let mut monitor = SecretsMonitor::new(protector);
     let mut pause = MANAGER_CHECK_INTERVAL;
     loop {
         sleep(pause).await;
         let report = async {
-            let losses = protector.catch_up().await?;
+            let losses = monitor.run_pass().await?;
             match report_losses(&events, &losses).await {
-                true => protector.confirm_crash_reported().await,
+                true => monitor.confirm_reported().await,
                 false => Ok(()),
             }
         };
@@ -152,17 +155,18 @@ async fn monitor_crashes(
     let Some(protector) = effects.protector() else {
         return;
     };
+    let monitor = CrashMonitor::new(protector);
     let mut pause = EXIT_CHECK_INTERVAL;
     loop {
         sleep(pause).await;
         let report = async {
-            let findings = protector.check_after_crash().await?;
+            let findings = monitor.run_pass().await?;
             for finding in &findings {
                 tracing::warn!("{finding}");
             }
             let outcome = DataOutcome::from_findings(&findings);
             match !findings.is_empty() && deliver(&events, [Input::CrashChecked(outcome)]).await {
-                true => protector.confirm_crash_findings(&findings).await,
+                true => monitor.confirm_reported(&findings).await,
                 false => Ok(()),
             }
         };
@@ -171,7 +175,7 @@ async fn monitor_crashes(
             tracing::warn!(%why, "cannot check the data after a crash");
         }
         pause = match result {
-            Ok(()) if protector.watches_for_crash() => EXIT_CHECK_INTERVAL,
+            Ok(()) if monitor.is_following() => EXIT_CHECK_INTERVAL,
             Ok(()) => (pause * 2).min(MANAGER_CHECK_INTERVAL),
             Err(_) => (pause * 2).min(MANAGER_CHECK_INTERVAL * 30),
         };
@@ -189,11 +193,11 @@ async fn monitor_replication(
     // The last error, so that a repeated one is logged only once.
     let mut last_error = None;
     loop {
-        let is_plan_active = protector.link.active_plan().is_some();
+        let is_plan_active = protector.site.link.active_plan().is_some();
         let report = async {
-            let losses = protector.watch_replication().await?;
+            let losses = protector.standby.watch_replication().await?;
             match report_losses(&events, &losses).await {
-                true => protector.confirm_losses_reported(&losses).await,
+                true => protector.standby.confirm_losses_reported(&losses).await,
                 false => Ok(()),
             }
         };

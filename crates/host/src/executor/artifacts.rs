@@ -84,7 +84,7 @@ impl Executor {
         let probe = Probe {
             owner: self.other_database_user().await,
             environment: match &self.protector {
-                Some(protector) => Box::pin(protector.next_environment()).await,
+                Some(protector) => Box::pin(protector.settings.discover_environment()).await,
                 None => Default::default(),
             },
             ..Probe::new(self.adapter.probe_arguments().to_vec())

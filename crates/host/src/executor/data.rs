@@ -46,7 +46,7 @@ impl Executor {
             match (effect, run().await) {
                 // The hook may be about to unseal the vault.
                 (DataEffect::Compare, Err(_))
-                    if is_hook_running && protector.lacks_only_access().await =>
+                    if is_hook_running && protector.fence.lacks_only_access().await =>
                 {
                     self.await_hook().await?;
                     run().await
@@ -67,7 +67,8 @@ impl Executor {
     pub(super) async fn check_can_copy_data(&self) -> Result<(), Failure> {
         self.adapter.check_restorable("--back-up-data")?;
         let protector = self.protector.as_ref();
-        let Some(protector) = protector.filter(|protector| protector.data_dir.is_some()) else {
+        let Some(protector) = protector.filter(|protector| protector.site.data_dir.is_some())
+        else {
             return Err(Failure::new(
                 FailureKind::Permanent,
                 "this release changes the data format, but the data directory is not configured; set \
@@ -84,7 +85,7 @@ impl Executor {
     /// lock. The swap normally has, but a restart or a retry installs nothing.
     pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
         if let Some(protector) = &self.protector {
-            spans::step("outgoing_writes", protector.before_stop()).await;
+            spans::step("outgoing_writes", protector.fence.before_stop()).await;
         }
         let (Some(protector), Ok(Some(installed))) = (&self.protector, self.installed().await)
         else {

@@ -9,13 +9,12 @@ use aegis_updates_node::host_machine::{Failure, FailureKind, Ledger};
 use tokio::time::timeout;
 
 use super::Executor;
-use crate::protection::Protector;
 
 impl Executor {
     pub(super) fn shuts_clients_out(&self) -> bool {
         self.protector
             .as_ref()
-            .is_some_and(Protector::shuts_clients_out)
+            .is_some_and(|it| it.fence.shuts_clients_out())
     }
 
     /// Lets the dependent units finish their writes. After a failure, they stop with the database.
@@ -46,7 +45,10 @@ impl Executor {
                 )
         };
         let must_wait = self.adapter.can_refuse_clients()
-            && self.protector.as_ref().is_some_and(|it| !it.has_given_up())
+            && self
+                .protector
+                .as_ref()
+                .is_some_and(|it| !it.fence.has_given_up())
             && self
                 .latest
                 .borrow()
@@ -110,7 +112,7 @@ impl Executor {
 
     pub(super) async fn step_aside(&self, binary: Digest) {
         if let Some(protector) = &self.protector
-            && let Err(why) = protector.step_aside(binary).await
+            && let Err(why) = protector.fence.step_aside(binary).await
         {
             tracing::warn!(%why, "cannot remove the firewall rules");
         }
@@ -118,7 +120,7 @@ impl Executor {
 
     pub(super) async fn step_back(&self, has_started: bool) {
         if let Some(protector) = &self.protector
-            && let Err(why) = protector.step_back(has_started).await
+            && let Err(why) = protector.fence.step_back(has_started).await
         {
             tracing::warn!(%why, "cannot store replicated writes again");
         }
@@ -127,7 +129,7 @@ impl Executor {
     pub(super) async fn review_fence(&self) {
         let probe = self.latest.borrow().probe.clone();
         if let Some((protector, probe)) = self.protector.as_ref().zip(probe)
-            && let Err(why) = protector.review_fence(&probe).await
+            && let Err(why) = protector.fence.review(&probe).await
         {
             tracing::warn!(%why, "cannot review why clients are shut out");
         }

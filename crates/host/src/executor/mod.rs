@@ -66,7 +66,7 @@ use crate::agent::effects::HostEffects;
 use crate::agent::ledger_file::LedgerFile;
 use crate::availability::readiness::ReadinessSwitch;
 use crate::cluster_link::ClusterLink;
-use crate::protection::Protector;
+use crate::protection::{Protector, reboot};
 use crate::supervisor::{LeaderGuard, RoleRecorder};
 
 const SHARED_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -190,9 +190,9 @@ impl Executor {
     }
 
     /// Enables the data checks.
-    pub fn with_protector(self, mut protector: Protector) -> Self {
-        protector.memory.digests = self.digests.clone();
+    pub fn with_protector(self, protector: Protector) -> Self {
         Self {
+            digests: protector.site.digests.clone(),
             protector: Some(protector),
             ..self
         }
@@ -269,7 +269,7 @@ impl Executor {
                 for_reboot: true,
                 ..
             } => match &self.protector {
-                Some(protector) => Box::pin(protector.prepare_reboot(*timeout)).await,
+                Some(protector) => Box::pin(reboot::prepare(protector, *timeout)).await,
                 None => Ok(EffectOutput::Nothing),
             },
             Effect::Flush {
@@ -382,7 +382,7 @@ impl HostEffects for Executor {
         self.hook_runner.run_missed_after_start(ledger, probe);
         Box::pin(async move {
             let mut sample = self.build_sample(ledger, probe, switch).await;
-            if let Some(cause) = self.protector.as_ref().and_then(Protector::fence_cause) {
+            if let Some(cause) = self.protector.as_ref().and_then(|it| it.fence.cause()) {
                 cause.add_to(&mut sample);
             }
             self.track_handover(&ledger.node, &sample);
@@ -424,7 +424,7 @@ impl HostEffects for Executor {
             .filter(|(id, _)| plan.is_some_and(|it| it.id == *id))
             .zip(self.protector.as_ref())
         {
-            Some(((_, false), protector)) if protector.readiness.has_no_balancer() => {
+            Some(((_, false), protector)) if protector.site.readiness.has_no_balancer() => {
                 &BalancerWait::ALL
             }
             Some(_) => &[BalancerWait::Drain],

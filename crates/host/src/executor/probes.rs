@@ -21,7 +21,6 @@ use aegis_updates_node::host_machine::{HealthProbe, Ledger};
 use super::process::to_process;
 use super::{Executor, HostPaths};
 use crate::availability::readiness::{ReadinessSwitch, State};
-use crate::protection::Protector;
 
 /// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";
@@ -248,7 +247,10 @@ impl Executor {
                 pending_changes: probe.manager.pending_changes.clone(),
                 replaced_binary: (digest.is_some() && digest != installed)
                     .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),
-                awaits_unsealing: self.protector.as_ref().map(|it| it.awaits_unsealing()),
+                awaits_unsealing: self
+                    .protector
+                    .as_ref()
+                    .map(|it| it.secrets.awaits_unsealing()),
                 is_problem_passing: None,
                 fence_cause: None,
                 // Only one problem is reported, so these are in order of priority.
@@ -258,7 +260,7 @@ impl Executor {
                         .as_ref()
                         .map(|why| format!("{why}; the node stays out of rotation")))
                     .or(probe.process_error.clone())
-                    .or_else(|| self.protector.as_ref()?.import_problem())
+                    .or_else(|| self.protector.as_ref()?.secrets.import_problem())
                     .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
                     .or(probe.manager.other_program.clone())
                     .or(probe.manager.drift.clone())
@@ -267,9 +269,18 @@ impl Executor {
                     .or_else(|| self.hook_runner.problem(ledger.step()))
                     .or_else(|| self.follower.as_ref()?.problem())
                     .or_else(|| switch.stale_poll_warning()),
-                rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),
-                restart_ms: self.protector.as_ref().and_then(Protector::restart_ms),
-                skips_balancer_waits: self.protector.as_ref().map(Protector::skips_balancer_waits),
+                rehearsal: self
+                    .protector
+                    .as_ref()
+                    .and_then(|it| it.last_rehearsal.result()),
+                restart_ms: self
+                    .protector
+                    .as_ref()
+                    .and_then(|it| it.last_rehearsal.restart_ms()),
+                skips_balancer_waits: self
+                    .protector
+                    .as_ref()
+                    .map(|it| it.fence.skips_balancer_waits()),
                 has_saved_list_edit: Some(self.has_saved_list_edit.load(Ordering::Relaxed)),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),

@@ -41,14 +41,14 @@ impl Executor {
         self.crashes.begin_restart();
         self.release_restart_guard().await;
         if let Some(protector) = &self.protector {
-            protector.admit_stop_command().await;
+            protector.fence.admit_stop_command().await;
         }
         let stopped = self
             .process
             .stop(time_limit.as_duration(), stays_down)
             .await;
         if let Some(protector) = &self.protector {
-            protector.end_admission().await;
+            protector.fence.end_admission().await;
         }
         if let Err(error) = stopped {
             self.role_recorder.invalidate().await;

@@ -158,7 +158,7 @@ impl Executor {
 
     pub(super) async fn run_job<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
         match &self.protector {
-            Some(protector) => protector.helper.run(job).await,
+            Some(protector) => protector.site.helper.run(job).await,
             None => Err(Unknown::unavailable("this daemon has no root helper")),
         }
     }

@@ -17,7 +17,7 @@ impl Executor {
             return Ok(());
         };
         let work = self.latest.borrow().work().cloned();
-        Box::pin(protector.select_settings(work.as_ref(), installed, moment)).await
+        Box::pin(protector.settings.select(work.as_ref(), installed, moment)).await
     }
 
     pub(super) async fn settle_settings(&self) {
@@ -34,7 +34,7 @@ impl Executor {
                 .is_some_and(is_restarted)
         };
         if let Some(protector) = self.protector.as_ref().filter(|_| is_serving) {
-            protector.settle_settings().await;
+            protector.settings.settle().await;
         }
     }
 
@@ -49,7 +49,8 @@ impl Executor {
             _ => true,
         });
         ManagerStatus {
-            changed_settings: work.and_then(|work| self.protector.as_ref()?.changed_settings(work)),
+            changed_settings: work
+                .and_then(|work| self.protector.as_ref()?.settings.changed_settings(work)),
             failure: status.failure.map(|text| self.redact(text)),
             ..status
         }
@@ -58,7 +59,7 @@ impl Executor {
     pub(super) fn redact(&self, text: String) -> String {
         self.protector
             .as_ref()
-            .map(|it| it.redact(&text))
+            .map(|it| it.settings.redact(&text))
             .unwrap_or(text)
     }
 }

@@ -39,7 +39,7 @@ impl Executor {
         let Some((protector, plan)) = self.protector.as_ref().zip(self.link.active_plan()) else {
             return;
         };
-        let do_clients_wait = protector.prepare_listener().await == Ok(true);
+        let do_clients_wait = protector.fence.prepare_listener().await == Ok(true);
         let config = self.hook_runner.load_config().await;
         let has_hooks =
             !config.is_ok_and(|(_, it)| it.after_drain.is_empty() && it.after_undrain.is_empty());
@@ -119,7 +119,7 @@ impl Executor {
         let balancers = self
             .protector
             .iter()
-            .flat_map(|it| it.readiness.balancer_addresses());
+            .flat_map(|it| it.site.readiness.balancer_addresses());
         let mut balancers = BTreeSet::from_iter(balancers);
         if balancers.is_empty() {
             return self.wait_for_requests(time_limit).await;
@@ -230,7 +230,11 @@ impl Executor {
             .flatten()
             .map(|it| it.ip())
             .collect();
-        hosts.extend(self.protector.iter().flat_map(|it| it.peer_sources()));
+        hosts.extend(
+            self.protector
+                .iter()
+                .flat_map(|it| it.standby.peer_sources()),
+        );
         // A peer on any loopback address connects from this one.
         if self.adapter.has_own_log() && hosts.iter().any(IpAddr::is_loopback) {
             hosts.insert(Ipv4Addr::LOCALHOST.into());

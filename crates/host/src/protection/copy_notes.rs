@@ -43,7 +43,7 @@ impl Session<'_> {
 
     /// Returns what restores have removed since the last call.
     pub(super) async fn take_removed(&self) -> Option<Removed> {
-        let path = self.protector.helper.directory.join(REMOVED_FILE);
+        let path = self.site.helper.directory.join(REMOVED_FILE);
         run_blocking(move || {
             let text = files::read_text(&path).ok()?;
             let all = BTreeSet::from_iter(text.lines().map(Path::new));
@@ -61,7 +61,7 @@ impl Session<'_> {
         &mut self,
         target: Digest,
     ) -> Result<(), Unknown> {
-        let Some(location) = self.location() else {
+        let Some(location) = self.state.location() else {
             return Ok(());
         };
         let find = move || Store::open(&location.path).ok()?.exposed_copy_of(target);

@@ -1,6 +1,7 @@
 //! Counts the live database for a `Session`, and finds what the counts do not cover.
 
 use std::fs;
+use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
 use aegis_updates_host_database::adapter::aegis::count::models::{GRAPH, USERS};
@@ -10,6 +11,7 @@ use aegis_updates_host_database::adapter::aegis::count::{
 use aegis_updates_host_database::adapter::aegis::survey::Survey;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_host_os::system::spans;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::data::reading::{Count, Items, Reading};
@@ -33,9 +35,19 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// The last count of the graph. Aegis rewrites the graph's file at each change and at no other time,
 /// so the count holds while the process and the file stay the same.
-pub(super) struct GraphCount {
-    version: GraphVersion,
-    items: Items,
+#[derive(Default)]
+pub(super) struct GraphCount(Mutex<Option<(GraphVersion, Items)>>);
+
+impl GraphCount {
+    fn at(&self, version: GraphVersion) -> Option<Items> {
+        let last = self.0.locked();
+        let (_, items) = last.as_ref().filter(|(counted, _)| *counted == version)?;
+        Some(items.clone())
+    }
+
+    fn replace(&self, count: Option<(GraphVersion, Items)>) {
+        *self.0.locked() = count;
+    }
 }
 
 /// The process, and the length and time of modification of the file.
@@ -43,7 +55,7 @@ type GraphVersion = (ProcessIdentity, u64, SystemTime);
 
 impl Session<'_> {
     pub(super) async fn count_live(&self, sampling: Sampling) -> Result<Reading, Unknown> {
-        let (adapter, control) = (&self.protector.adapter, self.protector.control());
+        let (adapter, control) = (&self.site.adapter, self.site.control());
         let mut reading = match sampling {
             Sampling::Once if self.is_impatient => self.count_if_healthy().await?,
             Sampling::Once => self.count_patiently().await?.0,
@@ -79,7 +91,7 @@ impl Session<'_> {
         }
         // Each start creates this user again, so even a database without files does not lose it.
         let launch = self.state.last_launch();
-        if self.location().is_none()
+        if self.state.location().is_none()
             && launch.is_some_and(|it| it.environment.contains_key("AEGIS_ADMIN_USERNAME"))
             && let Some(Count::Exact(users)) = reading.models.get_mut("users")
         {
@@ -96,7 +108,7 @@ impl Session<'_> {
         };
         let probe = async {
             sleep_until(moment).await;
-            let health = self.protector.adapter.health().await;
+            let health = self.site.adapter.health().await;
             let detail = health.detail;
             health
                 .healthy
@@ -105,7 +117,11 @@ impl Session<'_> {
         };
         let count = async { Ok(self.count_live(sampling).await) };
         let ((), counted) = tokio::try_join!(probe, count)?;
-        if !self.running.is_some_and(ProcessIdentity::is_running) {
+        if !self
+            .state
+            .running()
+            .is_some_and(ProcessIdentity::is_running)
+        {
             return Err(Unknown::failed("the database has restarted again"));
         }
         counted
@@ -121,8 +137,8 @@ impl Session<'_> {
                 .last_reading()
                 .is_some_and(|it| !it.has_records(USERS.name));
         if was_open
-            && let Ok(aegis) = self.protector.adapter.as_aegis()
-            && let Ok(Some(process)) = self.protector.process.find_process().await
+            && let Ok(aegis) = self.site.adapter.as_aegis()
+            && let Ok(Some(process)) = self.site.process.find_process().await
             && let Some(launch) = Launch::from_pid(process.pid)
             && let Err(error) = aegis.keep_administrator(&launch.environment).await
         {
@@ -131,10 +147,8 @@ impl Session<'_> {
     }
 
     pub(super) async fn survey(&self) -> Result<Option<Survey>, Unknown> {
-        match self.location() {
-            Some(_) if self.protector.adapter.surveys_files() => {
-                self.file_job(FileJob::Survey).await
-            }
+        match self.state.location() {
+            Some(_) if self.site.adapter.surveys_files() => self.file_job(FileJob::Survey).await,
             _ => Ok(None),
         }
     }
@@ -170,7 +184,7 @@ impl Session<'_> {
     }
 
     async fn count_if_healthy(&self) -> Result<Reading, Unknown> {
-        let health = self.protector.adapter.health().await;
+        let health = self.site.adapter.health().await;
         if !health.healthy {
             let detail = health.detail;
             return Err(Unknown::Unhealthy { detail });
@@ -179,12 +193,9 @@ impl Session<'_> {
     }
 
     async fn count_once(&self) -> Result<(Reading, Survey), Unknown> {
-        let (adapter, cache) = (&self.protector.adapter, &self.protector.memory.graph_count);
+        let (adapter, cache) = (&self.site.adapter, &self.protector.graph_count);
         let version = self.graph_version();
-        let graph = match &*cache.borrow() {
-            Some(last) if Some(last.version) == version => Some(last.items.clone()),
-            _ => None,
-        };
+        let graph = version.and_then(|it| cache.at(it));
         let context = Context {
             server: self.server(),
             known: self.known_items(),
@@ -198,21 +209,20 @@ impl Session<'_> {
         let items = reading
             .items(GRAPH.name)
             .filter(|_| survey.is_graph_writable());
-        let counted = version.zip(items.cloned());
-        cache.send_replace(counted.map(|(version, items)| GraphCount { version, items }));
+        cache.replace(version.zip(items.cloned()));
         Ok((reading, survey))
     }
 
     /// Returns `None` if the file is missing, or if the daemon's sandbox hides it.
     fn graph_version(&self) -> Option<GraphVersion> {
-        let file = fs::metadata(self.location()?.path.join(GRAPH.file())).ok()?;
-        let process = self.running.filter(|it| it.is_running())?;
+        let file = fs::metadata(self.state.location()?.path.join(GRAPH.file())).ok()?;
+        let process = self.state.running().filter(|it| it.is_running())?;
         Some((process, file.len(), file.modified().ok()?))
     }
 
     /// Returns when the database's process started.
     pub(super) fn started_unix_ms(&self) -> Option<u64> {
-        Some(super::carry::run_of(self.running?)?.started_unix_ms)
+        Some(super::runs::run_of(self.state.running()?)?.started_unix_ms)
     }
 
     fn server(&self) -> Server {
@@ -228,7 +238,11 @@ impl Session<'_> {
         let began = Instant::now();
         loop {
             let counted = self.count_once().await;
-            let is_running = || self.running.is_some_and(ProcessIdentity::is_running);
+            let is_running = || {
+                self.state
+                    .running()
+                    .is_some_and(ProcessIdentity::is_running)
+            };
             let limit = match &counted {
                 Ok((reading, _)) if reading.refused().next().is_none() => Duration::ZERO,
                 Err(Unknown::NoResponse { .. }) if is_running() => STALL_TIMEOUT,
@@ -243,13 +257,11 @@ impl Session<'_> {
     }
 
     pub(super) async fn find_unprotected(&self) -> Vec<Finding> {
-        let Ok(aegis) = self.protector.adapter.as_aegis() else {
+        let Ok(aegis) = self.site.adapter.as_aegis() else {
             return Vec::new();
         };
-        let (mut forgotten, survey) = tokio::join!(
-            aegis.forgotten(self.protector.carries_secrets),
-            self.survey()
-        );
+        let (mut forgotten, survey) =
+            tokio::join!(aegis.forgotten(self.site.carries_secrets), self.survey());
         if matches!(&survey, Ok(Some(it)) if it.has_vault_key) {
             forgotten.retain(|kind| kind != OLD_SECRETS);
         }

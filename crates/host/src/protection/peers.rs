@@ -2,7 +2,7 @@
 //! writes that are still on their way to them.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_host_os::process::command_line::CommandLine;
@@ -18,10 +18,10 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::Protector;
-use super::replay::POLL_INTERVAL;
-use super::session::Session;
-use super::sources::{is_local, resolve};
+use super::listener_start::POLL_INTERVAL;
+use super::site::Site;
+use super::standby::sources::is_local;
+use super::state::State;
 use crate::helper::listener::Settings;
 
 /// How long Aegis pauses in total between its attempts to reach one peer, and a margin for the next.
@@ -34,82 +34,41 @@ const FIRST_COMPARISON_PAUSE: Duration = Duration::from_millis(10);
 /// Keeps a database that hangs from delaying a restart with a request that is not essential.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
-impl Session<'_> {
-    /// Returns the listener's settings, or `None` if it has nothing to do. The peers are those in
-    /// the database's `--peers` argument and the other cluster members. Their sources are measured once in
-    /// each plan, or again if `remeasures` is set.
-    pub(super) async fn listener_settings(
-        &mut self,
-        remeasures: bool,
-    ) -> Result<Option<Settings>, Unknown> {
-        let protector = self.protector;
-        if !protector.adapter.can_refuse_clients() {
-            return Ok(None);
-        }
-        self.state.replicates = protector.replicates(self.state.replicates).await;
-        self.persist().await?;
-        let mut settings = local_settings(&protector.address, self.state.last_launch()).await?;
-        let members = protector.link.peers().into_iter().map(|peer| peer.address);
-        let mut names = BTreeSet::from_iter(members.chain(self.replication_targets()));
-        names.retain(|name| self.state.replicates && !name.is_empty());
-        let resolved = join_all(names.iter().map(|name| resolve(name))).await;
-        settings.peers = resolved.iter().flatten().map(SocketAddr::ip).collect();
-        let has_peers = !settings.peers.is_empty();
-        if !has_peers && !names.is_empty() {
-            return Err(Unknown::failed("no peer address resolves"));
-        }
-        // Connections to any loopback address come from these two.
-        if settings.peers.iter().any(IpAddr::is_loopback) {
-            settings.peers.insert(Ipv4Addr::LOCALHOST.into());
-            settings.peers.insert(Ipv6Addr::LOCALHOST.into());
-        }
-        if let Some(plan) = protector.link.active_plan().filter(|_| has_peers) {
-            if remeasures || protector.memory.sources.borrow().plan != Some(plan.id) {
-                protector.measure_sources(&settings, &names).await;
-            }
-            settings.peers.extend(protector.peer_sources());
-        }
-        settings.clients_wait = protector.clients_wait;
-        settings.balancers = protector.readiness.agent_check_clients();
-        Ok((settings.refuses_clients || has_peers).then_some(settings))
-    }
+/// Returns the `host:port` of each database that this one sends its writes to.
+pub(super) fn replication_targets(state: &State) -> Vec<String> {
+    peer_arguments(state.last_launch().filter(|_| state.replicates))
+}
 
-    /// Returns the `host:port` of each database that this one sends its writes to.
-    fn replication_targets(&self) -> Vec<String> {
-        peer_arguments(self.state.last_launch().filter(|_| self.state.replicates))
-    }
-
-    /// Waits until the database has sent its last writes, which Aegis does after it has responded to
-    /// the client, and abandons when it stops.
-    pub(super) async fn await_outgoing_writes(&self) {
-        let (targets, began) = (self.replication_targets(), Instant::now());
-        let coverage = self.state.restart_coverage.as_ref();
-        let Some(coverage) = coverage.filter(|_| !targets.is_empty()) else {
-            return;
-        };
-        let Ok(Some(process)) = self.protector.process.find_process().await else {
-            return;
-        };
-        // The pauses after a refusal cannot be observed, and they delay the write to the next peer.
-        let connect = try_join_all(targets.iter().map(TcpStream::connect));
-        let may_retry = !matches!(timeout_at(began + RETRY_PAUSES, connect).await, Ok(Ok(_)));
-        let (pid, port) = (process.pid, coverage.listener.database.port());
-        loop {
-            let limit = run_blocking(move || {
-                let was_computing = is_computing(pid);
-                if has_outgoing_connection(pid, port) {
-                    ATTEMPT_TIMEOUT
-                } else if may_retry || was_computing || is_computing(pid) {
-                    RETRY_PAUSES
-                } else {
-                    Duration::ZERO
-                }
-            });
-            if limit.await <= began.elapsed() {
-                return;
+/// Waits until the database has sent its last writes, which Aegis does after it has responded to
+/// the client, and abandons when it stops.
+pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
+    let (targets, began) = (replication_targets(state), Instant::now());
+    let coverage = state.restart_coverage.as_ref();
+    let Some(coverage) = coverage.filter(|_| !targets.is_empty()) else {
+        return;
+    };
+    let Ok(Some(process)) = site.process.find_process().await else {
+        return;
+    };
+    // The pauses after a refusal cannot be observed, and they delay the write to the next peer.
+    let connect = try_join_all(targets.iter().map(TcpStream::connect));
+    let may_retry = !matches!(timeout_at(began + RETRY_PAUSES, connect).await, Ok(Ok(_)));
+    let (pid, port) = (process.pid, coverage.listener.database.port());
+    loop {
+        let limit = run_blocking(move || {
+            let was_computing = is_computing(pid);
+            if has_outgoing_connection(pid, port) {
+                ATTEMPT_TIMEOUT
+            } else if may_retry || was_computing || is_computing(pid) {
+                RETRY_PAUSES
+            } else {
+                Duration::ZERO
             }
-            sleep(POLL_INTERVAL).await;
+        });
+        if limit.await <= began.elapsed() {
+            return;
         }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -151,49 +110,48 @@ fn has_outgoing_connection(pid: u32, own_port: u16) -> bool {
     proc::holds_any_socket(pid, &inodes)
 }
 
-impl Protector {
-    /// Whether peers can replicate to this node. A database that does not respond is taken to be as
-    /// it was last seen. If it replicated then, waiting for it would only delay the protection.
-    pub(super) async fn replicates(&self, last_seen: bool) -> bool {
-        let accepts = self.adapter.accepts_replication();
-        match last_seen {
-            true => !matches!(timeout(QUERY_TIMEOUT, accepts).await, Ok(Some(false))),
-            false => accepts.await == Some(true),
+/// Whether peers can replicate to this node. A database that does not respond is taken to be as
+/// it was last seen. If it replicated then, waiting for it would only delay the protection.
+pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
+    let accepts = site.adapter.accepts_replication();
+    match last_seen {
+        true => !matches!(timeout(QUERY_TIMEOUT, accepts).await, Ok(Some(false))),
+        false => accepts.await == Some(true),
+    }
+}
+
+/// Returns the lasting differences from the peers' row counts. Compares only until none is left
+/// beyond `known`.
+pub(super) async fn row_gaps(site: &Site, known: &RowGaps) -> RowGaps {
+    let (began, mut pause) = (Instant::now(), FIRST_COMPARISON_PAUSE);
+    let mut gaps = compare_rows(site).await;
+    while !gaps.since(known).is_empty() {
+        sleep(pause.min(GAP_CONFIRMATION.saturating_sub(began.elapsed()))).await;
+        gaps.confirm(&compare_rows(site).await);
+        pause *= 2;
+        if began.elapsed() >= GAP_CONFIRMATION {
+            break;
         }
     }
+    gaps
+}
 
-    /// Returns the lasting differences from the peers' row counts. Compares only until none is left
-    /// beyond `known`.
-    pub(super) async fn row_gaps(&self, known: &RowGaps) -> RowGaps {
-        let (began, mut pause) = (Instant::now(), FIRST_COMPARISON_PAUSE);
-        let mut gaps = self.compare_rows().await;
-        while !gaps.since(known).is_empty() {
-            sleep(pause.min(GAP_CONFIRMATION.saturating_sub(began.elapsed()))).await;
-            gaps.confirm(&self.compare_rows().await);
-            pause *= 2;
-            if began.elapsed() >= GAP_CONFIRMATION {
-                break;
-            }
-        }
-        gaps
+async fn compare_rows(site: &Site) -> RowGaps {
+    let peers = site
+        .link
+        .peers()
+        .into_iter()
+        .map(|peer| async move { Some((peer.name, count_rows(site, &peer.address).await?)) });
+    match tokio::join!(count_rows(site, &site.address), join_all(peers)) {
+        (Some(local), peers) => RowGaps::between(&local, peers.into_iter().flatten()),
+        (None, _) => RowGaps::default(),
     }
+}
 
-    async fn compare_rows(&self) -> RowGaps {
-        let peers =
-            self.link.peers().into_iter().map(|peer| async move {
-                Some((peer.name, self.count_rows(&peer.address).await?))
-            });
-        match tokio::join!(self.count_rows(&self.address), join_all(peers)) {
-            (Some(local), peers) => RowGaps::between(&local, peers.into_iter().flatten()),
-            (None, _) => RowGaps::default(),
-        }
-    }
-
-    async fn count_rows(&self, address: &str) -> Option<Items> {
-        timeout(QUERY_TIMEOUT, self.adapter.row_counts(address))
-            .await
-            .ok()?
-    }
+async fn count_rows(site: &Site, address: &str) -> Option<Items> {
+    timeout(QUERY_TIMEOUT, site.adapter.row_counts(address))
+        .await
+        .ok()?
 }
 
 /// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.

@@ -1,19 +1,21 @@
 //! Draws conclusions for the fence from a rehearsal: how long clients will wait, and whether the
 //! checks will be able to log in.
 
+use std::sync::Mutex;
 use std::time::Duration;
 
 use aegis_updates_host_database::adapter::aegis::Aegis;
 use aegis_updates_host_database::adapter::aegis::count::models::USERS;
 use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::timing::RestartTimes;
 use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_model::plans::deadlines::Deadlines;
+use aegis_updates_node::data::procedure::{self, Prepared};
 
-use super::Protector;
 use super::session::Session;
 use crate::helper::timing::{Timing, VaultSize};
 
@@ -23,6 +25,25 @@ const SIZE_SAMPLE: usize = 64;
 const USUAL_SECRET_BYTES: usize = 64;
 /// The import of fewer secrets is too short to time.
 const TIMED_SECRETS_MIN: u64 = 16;
+
+/// The outcome of the last rehearsal, for the health samples.
+#[derive(Default)]
+pub struct LastRehearsal {
+    result: Mutex<Option<String>>,
+    restart_ms: Mutex<Option<u64>>,
+}
+
+impl LastRehearsal {
+    /// Returns the result if it was an update's rehearsal.
+    pub fn result(&self) -> Option<String> {
+        self.result.locked().clone()
+    }
+
+    /// Returns the forecast, if the rehearsal has timed a restart.
+    pub fn restart_ms(&self) -> Option<u64> {
+        *self.restart_ms.locked()
+    }
+}
 
 /// What the counts and trials of one step have shown.
 #[derive(Default)]
@@ -65,6 +86,33 @@ impl Observations {
 }
 
 impl Session<'_> {
+    /// Runs the rehearsal, and records its result for display.
+    pub(super) async fn rehearse(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
+        let last = &self.protector.last_rehearsal;
+        let record = |result: &str| {
+            let text = format!("{result} for binary {}", task.target.short());
+            let text = Some(text).filter(|_| !task.is_rollback);
+            *last.result.locked() = text;
+        };
+        record("not run");
+        *last.restart_ms.locked() = None;
+        let result = procedure::rehearse(self, task).await.and_then(|it| {
+            self.check_trial_login(task, &it.findings)?;
+            Ok(it)
+        });
+        match &result {
+            Ok(_) if self.state.records.survivors(task.target).is_some() => record("passed"),
+            Err(
+                Objection::RefusesLogin
+                | Objection::WouldLose { .. }
+                | Objection::DoesNotStart { .. }
+                | Objection::WrongVersion { .. },
+            ) => record("failed"),
+            _ => {}
+        }
+        result
+    }
+
     /// Returns what this trial should time: the target's restart, once in each rehearsal.
     pub(super) async fn timing_for(&self, task: &DataTask, trial: &Trial) -> Option<Timing> {
         if !self.is_rehearsal || self.observations.times.is_some() {
@@ -77,9 +125,9 @@ impl Session<'_> {
     }
 
     async fn vault_size(&self) -> Option<VaultSize> {
-        let aegis = self.protector.adapter.as_aegis().ok()?;
+        let aegis = self.site.adapter.as_aegis().ok()?;
         let secrets = self.observations.secrets;
-        if !self.protector.carries_secrets || secrets < TIMED_SECRETS_MIN {
+        if !self.site.carries_secrets || secrets < TIMED_SECRETS_MIN {
             return None;
         }
         // The number of secrets matters most, so the import is timed even if their size is unknown.
@@ -91,7 +139,11 @@ impl Session<'_> {
     }
 
     /// Records how long the restart will take, if a trial has timed it. Returns a finding if that is long.
-    pub(super) fn forecast_wait(&self, task: &DataTask, deadlines: &Deadlines) -> Option<Finding> {
+    pub(super) fn record_forecast(
+        &self,
+        task: &DataTask,
+        deadlines: &Deadlines,
+    ) -> Option<Finding> {
         let times = self.observations.times?;
         let is_hurried =
             task.is_rollback && deadlines.health_interval == Deadlines::default().health_interval;
@@ -106,19 +158,12 @@ impl Session<'_> {
             .client_wait(live_count + self.observations.conversion, probing)
             .as_millis() as u64;
         tracing::info!(forecast_ms, ?live_count, ?times, "timed the restart");
-        self.protector
-            .memory
-            .restart_ms
-            .send_replace(Some(forecast_ms));
-        Finding::of_wait(forecast_ms).filter(|_| self.protector.makes_clients_wait())
+        *self.protector.last_rehearsal.restart_ms.locked() = Some(forecast_ms);
+        Finding::of_wait(forecast_ms).filter(|_| self.protector.fence.makes_clients_wait())
     }
 
     /// Fails if the target refuses the login that the import needs. `findings` are those of the rehearsal.
-    pub(super) fn check_trial_login(
-        &self,
-        task: &DataTask,
-        findings: &[Finding],
-    ) -> Result<(), Objection> {
+    fn check_trial_login(&self, task: &DataTask, findings: &[Finding]) -> Result<(), Objection> {
         let (seen, records) = (&self.observations, &self.state.records);
         let secrets = findings.iter().find_map(|finding| match finding {
             Finding::WillCarry(export) => Some(export.secrets),
@@ -147,23 +192,4 @@ async fn mean_secret_bytes(aegis: &Aegis) -> Option<usize> {
     let values = aegis.read_each(&names).await.ok()?;
     let bytes: usize = values.iter().flatten().map(String::len).sum();
     bytes.checked_div(values.len())
-}
-
-impl Protector {
-    pub(crate) fn restart_ms(&self) -> Option<u64> {
-        *self.memory.restart_ms.borrow()
-    }
-
-    /// Whether this host expects to skip the waits for a load balancer.
-    pub(crate) fn skips_balancer_waits(&self) -> bool {
-        self.makes_clients_wait()
-            && self.readiness.has_no_balancer()
-            && !self.readiness.is_followed()
-    }
-
-    fn makes_clients_wait(&self) -> bool {
-        self.clients_wait
-            && self.adapter.can_refuse_clients()
-            && !*self.memory.is_uncountable.borrow()
-    }
 }

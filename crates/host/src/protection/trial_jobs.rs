@@ -44,7 +44,7 @@ impl Session<'_> {
                 timing,
                 ..job
             };
-            outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
+            outcome = self.site.helper.run(Job::Trial(Box::new(job))).await?;
         }
         if outcome.steps.iter().all(Result::is_ok) {
             outcome.steps.extend(absent);
@@ -70,8 +70,11 @@ impl Session<'_> {
             is_background: self.is_rehearsal,
             known_items: self.known_items(),
             confinement: self.state.confinement.clone(),
-            address: super::peers::resolve_one(&self.protector.address).await?,
-            memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
+            address: super::peers::resolve_one(&self.site.address).await?,
+            memory_bytes: self
+                .state
+                .running()
+                .and_then(|it| trial::resident_bytes(it.pid)),
             start_timeout: task.start_timeout,
             stop_timeout: task.stop_timeout,
         })
@@ -79,11 +82,11 @@ impl Session<'_> {
 
     /// Returns the path of a stored or installed binary.
     pub(super) async fn find_release(&self, binary: Digest) -> Result<PathBuf, Unknown> {
-        let install = self.protector.install.clone();
-        let digests = self.protector.memory.digests.clone();
+        let install = self.site.install.clone();
+        let digests = self.site.digests.clone();
         let directories = match install.releases_dir() {
             Some(releases) => vec![releases.to_owned()],
-            None => self.protector.binaries.clone(),
+            None => self.site.binaries.clone(),
         };
         let found = run_blocking(move || {
             let mut stored = directories.iter().map(|it| it.join(binary.to_string()));

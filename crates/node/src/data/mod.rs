@@ -16,6 +16,6 @@ mod evidence;
 pub mod procedure;
 pub mod records;
 
-pub use self::decision::fence;
+pub use self::decision::{carry_step, fence};
 pub use self::evidence::{outage, replication};
 pub use self::procedure::host;

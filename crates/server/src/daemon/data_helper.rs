@@ -10,8 +10,8 @@ use std::sync::Arc;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::helper::{self, Job};
-use aegis_updates_host::protection::Protector;
 use aegis_updates_host::protection::launcher::Helper;
+use aegis_updates_host::protection::{Protector, Site};
 use aegis_updates_host_database::adapter::Adapter;
 use aegis_updates_host_database::adapter::aegis::Credentials;
 use aegis_updates_host_managers::ProcessManager;
@@ -57,7 +57,7 @@ pub fn protector(
             .filter(|_| is_supervised)?;
         Some(host::supervisor_settings(&config).ok()?.launch())
     };
-    Protector {
+    let site = Site {
         adapter,
         process,
         link,
@@ -70,11 +70,11 @@ pub fn protector(
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
         carries_secrets: database.carry_secrets.unwrap_or(true),
-        stop_unit: super::shutdown_export::unit(config, config_path),
         clients_wait: database.clients_wait.unwrap_or(true),
         readiness,
-        memory: Default::default(),
-    }
+        digests: Arc::default(),
+    };
+    Protector::new(site, super::shutdown_export::unit(config, config_path))
 }
 
 /// Runs `aegis-updates data-helper`, which executes the job in the file at `job_path`. `isolated`

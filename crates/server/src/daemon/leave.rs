@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::protection;
-use aegis_updates_host::protection::stop_unit;
+use aegis_updates_host::protection::secrets::{self, stop_unit};
 use aegis_updates_host_database::copies;
 use aegis_updates_host_managers::hand_back::{self, Step};
 use aegis_updates_host_managers::service::relocation::Relocation;
@@ -84,7 +83,7 @@ fn remove_state(dirs: &DataDirectory, database: &Database) -> Result<Vec<PathBuf
 
 /// Returns the file in the data directory that may be the only copy of some secrets.
 pub async fn unimported_export(config: &Config, path: &Path) -> Option<PathBuf> {
-    protection::unimported_export(&super::data_helper::helper(config, path)).await
+    secrets::unimported_export(&super::data_helper::helper(config, path)).await
 }
 
 /// Returns the database's service to the operator, and keeps the daemon's state. The daemon must not

@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use aegis_updates_host::protection::catalog::Catalog;
-use aegis_updates_host::protection::stop_export;
-use aegis_updates_host::protection::stop_unit::{self, StopUnit, TIME_LIMIT};
+use aegis_updates_host::protection::secrets::stop_export;
+use aegis_updates_host::protection::secrets::stop_unit::{self, StopUnit, TIME_LIMIT};
 use aegis_updates_host_os::process::launch::Launch;
 use anyhow::Context as _;
 use tokio::time::timeout;

@@ -12,10 +12,10 @@ use aegis_updates_host_os::storage::json_file;
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::settings::{Edit, FileEdit};
 
+use super::StartSettings;
 use super::messages::Note;
 use super::next::Source;
 use crate::helper::Job;
-use crate::protection::Protector;
 use crate::protection::launcher::Helper;
 
 pub(super) async fn find_edit(
@@ -84,21 +84,21 @@ pub(super) async fn set_baseline(helper: &Helper, evaluation: &Evaluation) -> Re
     Ok(run_blocking(move || json_file::write(&path, &evaluation)).await?)
 }
 
-impl Protector {
+impl StartSettings {
     /// Records the first evaluation if there is none, so that the operator's next edit is found.
     /// Returns `None` if the database or its manager is not running yet.
     pub async fn record_first_evaluation(&self) -> Option<()> {
-        if self.helper.directory.join(BASELINE_FILE).exists() {
+        if self.site.helper.directory.join(BASELINE_FILE).exists() {
             return Some(());
         }
-        let pid = self.process.find_process().await.ok()??.pid;
+        let pid = self.site.process.find_process().await.ok()??.pid;
         let running = run_blocking(move || Launch::from_pid(pid)).await?;
-        if let Declared::Pm2(stored) = self.process.declared(&running).await.ok()?
+        if let Declared::Pm2(stored) = self.site.process.declared(&running).await.ok()?
             && stored
                 .ecosystem
                 .as_ref()
                 .is_some_and(|it| !it.adopted.exists())
-            && let Err(note) = find_edit(&stored, &self.helper).await
+            && let Err(note) = find_edit(&stored, &self.site.helper).await
         {
             tracing::warn!("{note}");
         }

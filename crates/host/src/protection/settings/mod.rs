@@ -21,5 +21,21 @@ mod staged;
 mod staging;
 mod trials;
 
+use std::sync::Arc;
+
 pub(crate) use self::next::{NextStart, Source};
 pub(super) use self::staged::Staged;
+use super::site::Site;
+use super::state_file::StateFile;
+
+/// Owns `State::settings`, and the baseline of the ecosystem file.
+pub struct StartSettings {
+    site: Arc<Site>,
+    state_file: Arc<StateFile>,
+}
+
+impl StartSettings {
+    pub(super) const fn new(site: Arc<Site>, state_file: Arc<StateFile>) -> Self {
+        Self { site, state_file }
+    }
+}

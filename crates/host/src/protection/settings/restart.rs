@@ -9,20 +9,18 @@ use aegis_updates_node::host_machine::{Failure, Work};
 
 use super::ecosystem::set_baseline;
 use super::messages::Refusal;
-use super::{Source, Staged};
+use super::{Source, Staged, StartSettings};
 use crate::helper::Job;
-use crate::protection::Protector;
-use crate::protection::session::Session;
 
-impl Protector {
+impl StartSettings {
     /// Chooses the settings with which `binary` starts. Runs before each stop and each start.
-    pub async fn select_settings(
+    pub async fn select(
         &self,
         work: Option<&Work>,
         binary: Digest,
         moment: Moment,
     ) -> Result<(), Failure> {
-        self.process.set_edit(Edit::default());
+        self.site.process.set_edit(Edit::default());
         let Err(why) = self.try_select(work, binary, moment).await else {
             return Ok(());
         };
@@ -42,15 +40,17 @@ impl Protector {
         binary: Digest,
         moment: Moment,
     ) -> Result<(), Unknown> {
-        let mut session = Session::open(self).await?;
-        let Some(staged) = session.state.settings.as_mut().filter(|it| it.has_change()) else {
+        let mut state = self.state_file.lock().await?;
+        let Some(staged) = state.settings.as_mut().filter(|it| it.has_change()) else {
             return Ok(());
         };
         let direction = Direction::of(work, staged.plan, binary);
         if !direction.is_due(moment) {
             return Ok(());
         }
-        staged.phase = staged.phase.at_restart(direction, self.control().fence());
+        staged.phase = staged
+            .phase
+            .at_restart(direction, self.site.control().fence());
         staged.was_tried |= direction == Direction::Forward;
         let (next, undo) = (staged.next.clone(), staged.undo.clone());
         let (app, edit, baseline) = match (next.source, &staged.phase) {
@@ -58,38 +58,42 @@ impl Protector {
                 (app, next.edit, current)
             }
             (Source::Ecosystem { app, earlier, .. }, EditPhase::Restoring) => (app, undo, earlier),
-            _ => return session.persist().await,
+            _ => return state.persist().await,
         };
-        self.process.set_edit(edit.clone());
-        session.persist().await?;
+        self.site.process.set_edit(edit.clone());
+        state.persist().await?;
         if !edit.is_empty() {
             let job = Job::ChangeService(ServiceChange::SaveEdit(app, edit));
-            self.helper.run::<()>(job).await?;
+            self.site.helper.run::<()>(job).await?;
         }
-        set_baseline(&self.helper, &baseline).await
+        set_baseline(&self.site.helper, &baseline).await
     }
 
     /// Records that the database is healthy outside a restart. The next call repeats a failure.
-    pub async fn settle_settings(&self) {
-        let settled = |it: &Staged| it.phase.when_healthy(self.control().fence().as_ref());
+    pub async fn settle(&self) {
+        let settled = |it: &Staged| it.phase.when_healthy(self.site.control().fence().as_ref());
         let is_due = |it: &Staged| {
             !matches!(it.phase, EditPhase::Staged | EditPhase::Kept) && settled(it) != it.phase
         };
-        if !self.memory.settings.borrow().as_ref().is_some_and(is_due) {
+        let published = self.state_file.published();
+        if !published.is_some_and(|it| it.settings.as_ref().is_some_and(is_due)) {
             return;
         }
-        if let Some(Ok(mut session)) = Session::try_open(self).await
-            && let Some(staged) = &mut session.state.settings
+        if let Ok(Some(mut state)) = self.state_file.try_lock().await
+            && let Some(staged) = &mut state.settings
         {
             staged.phase = settled(staged);
-            let _ = session.persist().await;
+            let _ = state.persist().await;
         }
     }
 
     /// Returns `ManagerStatus::changed_settings`.
     pub fn changed_settings(&self, work: &Work) -> Option<String> {
-        let staged = self.memory.settings.borrow();
-        let staged = staged.as_ref().filter(|it| it.plan == work.intent.plan)?;
+        let state = self.state_file.published()?;
+        let staged = state
+            .settings
+            .as_ref()
+            .filter(|it| it.plan == work.intent.plan)?;
         let is_undone = match staged.next.source {
             Source::Unit(_) => false,
             Source::Ecosystem { .. } => work.is_rollback() && staged.phase != EditPhase::Kept,
@@ -100,9 +104,8 @@ impl Protector {
 
     /// Removes the values of the newest edit from a text that may quote the database's log.
     pub fn redact(&self, text: &str) -> String {
-        let staged = self.memory.settings.borrow();
-        staged
-            .as_ref()
-            .map_or_else(|| text.to_owned(), |it| it.next.edit.redact(text))
+        let state = self.state_file.published();
+        let staged = state.as_ref().and_then(|it| it.settings.as_ref());
+        staged.map_or_else(|| text.to_owned(), |it| it.next.edit.redact(text))
     }
 }

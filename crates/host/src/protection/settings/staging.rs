@@ -7,13 +7,12 @@ use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
-use aegis_updates_node::data::host::DataHost as _;
 
+use super::StartSettings;
 use super::messages::{Note, Refusal};
 use super::next::{NextStart, Source};
 use super::staged::Staged;
-use crate::protection::Protector;
-use crate::protection::session::Session;
+use crate::protection::state_file::StateGuard;
 
 /// What determines how a plan treats the next settings.
 #[derive(Clone, Copy)]
@@ -25,20 +24,22 @@ struct Conditions {
     is_aegis: bool,
 }
 
-impl Session<'_> {
+impl StartSettings {
     /// Checks and records the settings of the task's start, and returns the findings for the operator.
     ///
     /// It runs before the rehearsal, and again before the stop, because the operator can edit a unit in
     /// between. The second run changes nothing if the rehearsed settings still apply.
-    pub(crate) async fn stage_settings(
-        &mut self,
+    pub(in crate::protection) async fn stage(
+        &self,
+        state: &mut StateGuard<'_>,
         task: &DataTask,
         intent: &Intent,
+        is_rehearsal: bool,
     ) -> Result<Vec<String>, Refusal> {
-        let previous = self.state.settings.clone();
+        let previous = state.settings.clone();
         let of_this_plan = previous.as_ref().filter(|it| it.plan == intent.plan);
         // A rehearsal always reads the settings again. Only the run before the stop can reuse them.
-        let rehearsed = of_this_plan.filter(|_| !self.is_rehearsal);
+        let rehearsed = of_this_plan.filter(|_| !is_rehearsal);
         let conditions = Conditions {
             allows_drift: match &intent.goal {
                 Goal::Stage { allow_drift, .. } => *allow_drift,
@@ -46,12 +47,12 @@ impl Session<'_> {
             },
             skips_rehearsal: task.policy.skip_rehearsal,
             is_restart_plan: intent.restart,
-            is_aegis: self.protector.adapter.as_aegis().is_ok(),
+            is_aegis: self.site.adapter.as_aegis().is_ok(),
         };
 
         // This records the settings of the running process. A database that never ran has none to compare.
-        self.process().await?;
-        let Some(running) = self.state.last_launch().cloned() else {
+        state.observe_process().await?;
+        let Some(running) = state.last_launch().cloned() else {
             return Ok(Vec::new());
         };
         if let Some(rehearsed) = rehearsed
@@ -59,7 +60,7 @@ impl Session<'_> {
         {
             return Ok(Vec::new());
         }
-        let (mut next, notes) = self.protector.next_start(&running).await?;
+        let (mut next, notes) = self.next_start(&running).await?;
         if rehearsed.is_some_and(|it| it.next.edit == next.edit) {
             return Ok(Vec::new());
         }
@@ -72,7 +73,7 @@ impl Session<'_> {
             findings.extend(conditions.judge(note)?);
         }
         if conditions.must_check(&next) {
-            next.check(&running, conditions.is_aegis, &self.protector.helper)
+            next.check(&running, conditions.is_aegis, &self.site.helper)
                 .await?;
         }
         if !conditions.can_rehearse(&next) {
@@ -93,9 +94,9 @@ impl Session<'_> {
             return Err(Refusal::Drift(staged.next.into()));
         }
         // An earlier rehearsal says nothing about these settings.
-        self.state.records.forget_rehearsal();
-        self.state.settings = Some(staged);
-        self.persist().await?;
+        state.records.forget_rehearsal();
+        state.settings = Some(staged);
+        state.persist().await?;
         Ok(findings)
     }
 
@@ -106,7 +107,7 @@ impl Session<'_> {
         if rehearsed.was_tried || !rehearsed.is_ecosystem() {
             return Ok(false);
         }
-        let Declared::Pm2(stored) = self.protector.process.declared(running).await? else {
+        let Declared::Pm2(stored) = self.site.process.declared(running).await? else {
             return Ok(false);
         };
         // If the undo would change nothing, PM2 still has the values that the edit replaces.
@@ -144,32 +145,33 @@ impl Conditions {
     }
 }
 
-impl Protector {
+impl StartSettings {
     /// Reads the next settings from the configuration under the built-in supervisor, and otherwise from
     /// the process manager.
     pub(super) async fn next_start(
         &self,
         running: &Launch,
     ) -> Result<(NextStart, Vec<Note>), Refusal> {
-        let read = self.configured_launch.clone();
+        let read = self.site.configured_launch.clone();
         let Some(launch) = run_blocking(move || read()).await else {
-            return Ok(NextStart::declared(&*self.process, &self.helper, running).await?);
+            return Ok(NextStart::declared(&*self.site.process, &self.site.helper, running).await?);
         };
         // Aegis's arguments can always be compared with the configured ones. Another database may overwrite
         // its own while it runs, so they are compared only if the supervisor reports a change.
-        let status = self.process.manager_status().await;
-        let must_compare =
-            status.pending_changes.or(status.drift).is_some() || self.adapter.as_aegis().is_ok();
+        let status = self.site.process.manager_status().await;
+        let must_compare = status.pending_changes.or(status.drift).is_some()
+            || self.site.adapter.as_aegis().is_ok();
         let next = NextStart::configured(running, launch, must_compare);
         Ok((next, Vec::new()))
     }
 
-    /// Returns the environment of the next start, or else the best known one.
-    pub async fn next_environment(&self) -> BTreeMap<String, String> {
+    /// Stores the settings of the running process, and returns the environment of the next start, or else
+    /// the best known one.
+    pub async fn discover_environment(&self) -> BTreeMap<String, String> {
         let running = async {
-            let mut session = Session::open(self).await.ok()?;
-            let _ = session.process().await;
-            session.state.last_launch().cloned()
+            let mut state = self.state_file.lock().await.ok()?;
+            let _ = state.observe_process().await;
+            state.last_launch().cloned()
         };
         let Some(running) = running.await else {
             return BTreeMap::new();

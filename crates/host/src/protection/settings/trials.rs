@@ -33,7 +33,7 @@ impl Session<'_> {
         files: &Files,
         binary: Digest,
     ) -> Result<Launch, Unknown> {
-        let read = self.protector.configured_launch.clone();
+        let read = self.site.configured_launch.clone();
         let configured = run_blocking(move || read()).await;
         let last = self.state.last_launch().or(configured.as_ref());
         let last = last.ok_or_else(|| {
@@ -61,7 +61,10 @@ impl Session<'_> {
 
     /// The sandbox covers only the current data directory, so a trial must not name another.
     fn is_isolated(&self, launch: &Launch) -> bool {
-        let both = self.location_of(Some(launch)).zip(self.location());
+        let both = self
+            .site
+            .location_of(Some(launch))
+            .zip(self.state.location());
         both.is_some_and(|(named, current)| is_same_directory(&named.path, &current.path))
     }
 
@@ -70,13 +73,13 @@ impl Session<'_> {
         let staged = self.state.settings.as_ref().filter(|it| it.is_ecosystem());
         let phase = staged.map(|it| {
             it.phase
-                .at_restart(Direction::Back, self.protector.control().fence())
+                .at_restart(Direction::Back, self.site.control().fence())
         });
         if phase == Some(EditPhase::Restoring) {
             return own.clone();
         }
-        let declared = match self.protector.process.declared(last).await {
-            _ if self.protector.adapter.as_aegis().is_err() => None,
+        let declared = match self.site.process.declared(last).await {
+            _ if self.site.adapter.as_aegis().is_err() => None,
             Ok(Declared::Unit(start)) => start.launch.ok(),
             Ok(Declared::Pm2(stored)) => Some(stored.launch(last, &Edit::default())),
             _ => None,
@@ -115,7 +118,7 @@ impl Session<'_> {
         &self,
         task: &DataTask,
     ) -> Result<Option<String>, Objection> {
-        let can_try = !task.policy.skip_rehearsal && self.protector.adapter.as_aegis().is_ok();
+        let can_try = !task.policy.skip_rehearsal && self.site.adapter.as_aegis().is_ok();
         let Some(next) = self.changed_start(task).filter(|_| can_try) else {
             return Ok(None);
         };
@@ -135,7 +138,7 @@ impl Session<'_> {
             Ok(failure) => failure.map(|detail| Note::OldBinaryFails { detail, advice }),
             Err(why) => Some(Note::OldBinaryNotTried(why)),
         };
-        Ok(note.map(|it| self.protector.redact(&it.to_string())))
+        Ok(note.map(|it| self.protector.settings.redact(&it.to_string())))
     }
 
     /// Starts a binary in the sandbox, and returns how it failed, if it did.
@@ -146,7 +149,7 @@ impl Session<'_> {
         launch: &Launch,
     ) -> Result<Option<String>, Unknown> {
         let release = self.find_release(binary).await?;
-        let (location, launch) = match self.location() {
+        let (location, launch) = match self.state.location() {
             Some(location) if self.is_isolated(launch) => (location, launch.clone()),
             _ => (
                 Location::bare(EMPTY_DATA_DIR.into(), launch),
@@ -156,7 +159,7 @@ impl Session<'_> {
         let trial = Trial::new(&Files::Live, &[binary]);
         let steps = vec![Step { release, launch }];
         let job = self.trial_job(task, &trial, location, steps).await?;
-        let outcome: TrialOutcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
+        let outcome: TrialOutcome = self.site.helper.run(Job::Trial(Box::new(job))).await?;
         Ok(outcome.reading().err().map(str::to_owned))
     }
 }

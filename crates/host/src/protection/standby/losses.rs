@@ -15,6 +15,7 @@
 use aegis_updates_host_os::process::tcp::{self, StateFlags};
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::unknown::Unknown;
@@ -22,22 +23,23 @@ use aegis_updates_node::data::outage::Outage;
 use aegis_updates_node::data::replication::{Note, Receivers, Report, Sample};
 use aegis_updates_node::host_machine::HealthProbe;
 
+use super::Standby;
 use super::record::RecordGuard;
+use super::sources::is_unreplicated;
 use crate::helper::listener::Settings;
-use crate::protection::Protector;
 
 const NOTES_MAX: usize = 16;
 
-impl Protector {
+impl Standby {
     /// Keeps, for the next sample, how long the database has left a probe unanswered.
     pub fn note_probe(&self, probe: &HealthProbe) {
         let unanswered_ms = (!probe.has_response).then_some(probe.waited_ms);
-        self.memory.unanswered_ms.send_replace(unanswered_ms);
+        *self.unanswered_ms.locked() = unanswered_ms;
     }
 
     /// Notes that this daemon did not run for a while during a plan. A listener reports its own pause.
     pub async fn note_pause(&self) -> Result<(), Unknown> {
-        let is_listening = self.control().is_running();
+        let is_listening = self.site.control().is_running();
         let mut record = self.lock_record().await?;
         if record.listener_with_peers().is_some() && !is_listening {
             record.note_unless_unreplicated(vec![Note::Paused]).await;
@@ -83,7 +85,7 @@ impl RecordGuard<'_> {
         let sockets = sockets
             .iter()
             .filter(|it| it.is_at(listener.bind, listener.database.port()));
-        let control = self.protector.control();
+        let control = self.site.control();
         let sample = Sample {
             at_ms: boot_clock::now_ms(),
             receivers: Receivers {
@@ -91,7 +93,7 @@ impl RecordGuard<'_> {
                 listener: control.listener_id(),
             },
             is_diverted: control.is_intercepting_writes(),
-            unanswered_ms: *self.protector.memory.unanswered_ms.borrow(),
+            unanswered_ms: *self.standby.unanswered_ms.locked(),
         };
         let note = self.outage_detector.observe(sample);
         let (now, had_loss) = (unix_ms(), !self.unreported.is_empty());
@@ -116,7 +118,7 @@ impl RecordGuard<'_> {
         let (note_count, loss_count) = (self.notes.len(), self.unreported.len());
         // They are recorded first, so that they remain if the caller is cancelled.
         self.note(notes);
-        if may_withdraw && self.protector.is_unreplicated().await {
+        if may_withdraw && is_unreplicated(self.site).await {
             tracing::info!("no node replicates its writes, so none is missing");
             self.notes.truncate(note_count);
             self.unreported.truncate(loss_count);
@@ -142,7 +144,7 @@ impl RecordGuard<'_> {
     /// Moves the report of a finished replay into the record. If the report cannot be cleared yet, the
     /// next call adds only what is new.
     pub async fn collect_report(&mut self) -> Result<(), Unknown> {
-        let control = self.protector.control();
+        let control = self.site.control();
         let report = control.report()?;
         let collected = std::mem::replace(&mut self.cache.collected, report.clone());
         if report == Report::default() {
@@ -163,7 +165,7 @@ impl RecordGuard<'_> {
     }
 
     pub(super) fn clear_report(&mut self) -> Result<(), Unknown> {
-        self.protector.control().clear_report()?;
+        self.site.control().clear_report()?;
         self.cache.collected = Report::default();
         Ok(())
     }

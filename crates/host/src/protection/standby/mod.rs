@@ -7,11 +7,9 @@
 //!
 //! | Period | Recorded as | Meaning | Begun by | Ended by |
 //! |---|---|---|---|---|
-//! | Watch | `Record::coverage` | Outages are noted, with or without a listener | `begin_watch`, from `watch_for_outages` or `start_standby` | `maintain` |
-//! | Planned restart | `State::restart_coverage` | The settings are fixed, and a replay is still due | `hold_listener` | `replay`, after the delivery |
-//! | Hold | `Control::hold`, until `release` | The listener stores writes and may not replay them | `hold_listener` | `replay`, before the delivery |
-//!
-//! `watch_for_outages`, `hold_listener` and `replay` are in the sibling module `replay`.
+//! | Watch | `Record::coverage` | Outages are noted, with or without a listener | `begin_watch`, from `watch_for_outages` or `start` | `maintain` |
+//! | Planned restart | `State::restart_coverage` | The settings are fixed, and a replay is still due | `FenceControl::hold` | `FenceControl::replay`, after the delivery |
+//! | Hold | `Control::hold`, until `release` | The listener stores writes and may not replay them | `FenceControl::hold` | `FenceControl::replay`, before the delivery |
 //!
 //! Each pass over a watched node (`maintain`) tells the listener whether the plan wants it. It then
 //! takes the first row that applies (`next_action`). `is_idle` means no hold and no write to deliver.
@@ -36,27 +34,52 @@ mod reboots;
 mod record;
 #[cfg(test)]
 mod released_files;
+pub mod sources;
 
+use std::collections::BTreeSet;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::unknown::Unknown;
-use aegis_updates_node::data::host::DataHost;
 use aegis_updates_node::data::replication::{ActivePlan, RowGaps};
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-pub(super) use self::record::Cache;
-use self::record::RecordGuard;
-use super::Protector;
-use super::replay::{POLL_INTERVAL, START_TIMEOUT};
-use super::session::Session;
+use self::record::{Cache, RecordGuard};
+use self::sources::{Sources, resolve};
+use super::listener_start::{POLL_INTERVAL, START_TIMEOUT, await_listener};
+use super::peers::{self, local_settings, replicates, replication_targets};
+use super::site::Site;
 use super::state::{Coverage, State};
+use super::state_file::{StateFile, StateGuard};
 use crate::helper::Job;
 use crate::helper::listener::{Control, Settings};
 
 /// The least time between two starts of a listener that keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Owns the record of the watch, and what is known about the peers' addresses.
+pub struct Standby {
+    site: Arc<Site>,
+    state_file: Arc<StateFile>,
+    record: tokio::sync::Mutex<Cache>,
+    /// The record's unreported losses, readable without its lock.
+    pending_losses: Mutex<Vec<LostData>>,
+    /// How long the latest health probe waited, if it got no response.
+    unanswered_ms: Mutex<Option<u64>>,
+    sources: Mutex<Sources>,
+}
+
+/// When the addresses from which peers connect are measured.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Measurement {
+    OncePerPlan,
+    Fresh,
+}
 
 enum Listener {
     Running,
@@ -76,7 +99,7 @@ fn next_action(listener: &Listener, is_idle: bool, is_wanted: Option<bool>) -> A
     match listener {
         Listener::Exited | Listener::NeverRan if is_idle && is_wanted.is_none() => Action::EndWatch,
         Listener::Exited if !is_idle || is_wanted == Some(true) => Action::Respawn,
-        // Only `start_standby` starts a watch's first listener, once the plan is about to restart the node.
+        // Only `Standby::start` starts a watch's first listener, once the plan is about to restart the node.
         Listener::Running | Listener::Exited | Listener::NeverRan => Action::KeepWatching,
     }
 }
@@ -106,35 +129,119 @@ async fn dismiss(control: &Control, timeout: Duration) -> Result<Dismissal, Unkn
     Ok(Dismissal::Exited)
 }
 
-impl Session<'_> {
+impl Standby {
+    pub(super) fn new(site: Arc<Site>, state_file: Arc<StateFile>) -> Self {
+        Self {
+            site,
+            state_file,
+            record: tokio::sync::Mutex::default(),
+            pending_losses: Mutex::default(),
+            unanswered_ms: Mutex::default(),
+            sources: Mutex::default(),
+        }
+    }
+
+    pub(super) fn pending_losses(&self) -> Vec<LostData> {
+        self.pending_losses.locked().clone()
+    }
+
+    /// Returns the addresses from which peers are known to connect.
+    pub(crate) fn peer_sources(&self) -> BTreeSet<IpAddr> {
+        self.sources.locked().addresses.clone()
+    }
+
+    pub(super) fn unmeasured_peers(&self) -> Vec<String> {
+        self.sources.locked().unmeasured.clone()
+    }
+
+    /// Stores whether peers replicate to the node, and finds their addresses. The peers are those in the
+    /// database's `--peers` argument and the other cluster members. Returns the listener's settings, or
+    /// `None` if it has nothing to do.
+    pub(super) async fn discover_peers(
+        &self,
+        state: &mut StateGuard<'_>,
+        measurement: Measurement,
+    ) -> Result<Option<Settings>, Unknown> {
+        let site = &self.site;
+        if !site.adapter.can_refuse_clients() {
+            return Ok(None);
+        }
+        state.replicates = replicates(site, state.replicates).await;
+        state.persist().await?;
+        let mut settings = local_settings(&site.address, state.last_launch()).await?;
+        let members = site.link.peers().into_iter().map(|peer| peer.address);
+        let mut names = BTreeSet::from_iter(members.chain(replication_targets(state)));
+        names.retain(|name| state.replicates && !name.is_empty());
+        let resolved = join_all(names.iter().map(|name| resolve(name))).await;
+        settings.peers = resolved.iter().flatten().map(SocketAddr::ip).collect();
+        let has_peers = !settings.peers.is_empty();
+        if !has_peers && !names.is_empty() {
+            return Err(Unknown::failed("no peer address resolves"));
+        }
+        // Connections to any loopback address come from these two.
+        if settings.peers.iter().any(IpAddr::is_loopback) {
+            settings.peers.insert(Ipv4Addr::LOCALHOST.into());
+            settings.peers.insert(Ipv6Addr::LOCALHOST.into());
+        }
+        if let Some(plan) = site.link.active_plan().filter(|_| has_peers) {
+            let earlier = self.sources.locked().clone();
+            if measurement == Measurement::Fresh || earlier.plan != Some(plan.id) {
+                let measured = sources::measure(site, earlier, &settings, &names).await;
+                *self.sources.locked() = measured;
+            }
+            settings.peers.extend(self.peer_sources());
+        }
+        settings.clients_wait = site.clients_wait;
+        settings.balancers = site.readiness.agent_check_clients();
+        Ok((settings.refuses_clients || has_peers).then_some(settings))
+    }
+
+    /// Watches the node until the plan ends, if peers replicate to it. Returns the listener's settings
+    /// in that case.
+    pub(super) async fn watch_for_outages(
+        &self,
+        state: &mut StateGuard<'_>,
+    ) -> Result<Option<Settings>, Unknown> {
+        let settings = self.discover_peers(state, Measurement::OncePerPlan).await?;
+        let Some(settings) = settings.filter(|it| !it.peers.is_empty()) else {
+            return Ok(None);
+        };
+        if self.site.link.active_plan().is_some() && state.restart_coverage.is_none() {
+            let mut record = self.lock_record().await?;
+            record.begin_watch(&settings).await?;
+            record.save().await?;
+        }
+        Ok(Some(settings))
+    }
+
     /// Starts to watch the node, and waits until a released listener runs. Returns the recorded coverage,
     /// which may keep earlier settings: see `begin_watch`. Changes nothing during a planned restart.
-    pub(super) async fn start_standby(&self, settings: &Settings) -> Result<Coverage, Unknown> {
-        // The release below would end that restart's hold. Only the session can begin a restart.
-        if let Some(coverage) = &self.state.restart_coverage {
+    pub(super) async fn start(
+        &self,
+        state: &StateGuard<'_>,
+        settings: &Settings,
+    ) -> Result<Coverage, Unknown> {
+        // The release below would end that restart's hold. Only the guard's owner can begin a restart.
+        if let Some(coverage) = &state.restart_coverage {
             return Ok(coverage.clone());
         }
-        let protector = self.protector;
-        let (mut record, control) = (protector.lock_record().await?, protector.control());
+        let mut record = self.lock_record().await?;
+        let control = self.site.control();
         let coverage = record.begin_watch(settings).await?;
         control.set_wanted(true)?;
         control.release()?;
         let is_running = |control: &Control| control.listener_id().is_some();
-        protector
-            .await_listener(&coverage.listener, START_TIMEOUT, is_running)
-            .await?;
+        await_listener(&self.site, &coverage.listener, START_TIMEOUT, is_running).await?;
         record.has_listener_run = true;
         record.observe().await;
         record.save().await?;
         Ok(coverage)
     }
-}
 
-impl Protector {
     /// Starts, keeps or ends the watch, and returns the losses to report now. Called at least once a
     /// second.
     pub async fn watch_replication(&self) -> Result<Vec<LostData>, Unknown> {
-        let plan = self.link.active_plan();
+        let plan = self.site.link.active_plan();
         if let Some(plan) = plan
             && let Err(why) = self.join_plan(plan.id).await
         {
@@ -145,7 +252,10 @@ impl Protector {
         // - Samples continue while the watch lasts, because the plan may still be active.
         // - `maintain` assumes no plan, so that a removed node does not keep its listener.
         // - Reports wait, because one could pause a plan that `defers_reports`.
-        let (plan, is_known) = (self.link.active_plan(), self.link.applied().is_some());
+        let (plan, is_known) = (
+            self.site.link.active_plan(),
+            self.site.link.applied().is_some(),
+        );
         record.observe_until_over(is_known && plan.is_none()).await;
         let is_under_review = Box::pin(record.review_outage()).await;
         let maintained = record.maintain(plan).await;
@@ -160,29 +270,29 @@ impl Protector {
 
     /// Watches a replicating node before its rehearsal, which may come late or never.
     async fn join_plan(&self, plan: PlanId) -> Result<(), Unknown> {
-        if !self.adapter.can_refuse_clients()
+        if !self.site.adapter.can_refuse_clients()
             || self.lock_record().await?.cache.checked_plan == Some(plan)
         {
             return Ok(());
         }
         let is_watched = self.lock_record().await?.coverage.is_some();
         let needs_watch = !is_watched && {
-            let state = State::load(&self.helper).await?;
-            self.replicates(state.replicates).await
+            let state = State::load(&self.site.helper).await?;
+            replicates(&self.site, state.replicates).await
         };
         if !needs_watch {
             self.lock_record().await?.cache.checked_plan = Some(plan);
             return Ok(());
         }
-        // If the session is in use, the next pass tries again.
-        let Some(session) = Session::try_open(self).await else {
+        // If a step is running, the next pass tries again.
+        let Some(state) = self.state_file.try_lock().await.transpose() else {
             return Ok(());
         };
         // A failure is not retried here. The rehearsal and the restart each begin the watch too.
         self.lock_record().await?.cache.checked_plan = Some(plan);
-        let mut session = session?;
-        session.process().await?;
-        session.watch_for_outages().await.map(drop)
+        let mut state = state?;
+        state.observe_process().await?;
+        self.watch_for_outages(&mut state).await.map(drop)
     }
 }
 
@@ -192,8 +302,8 @@ impl RecordGuard<'_> {
     /// A listener reads its settings only at its start, so the watch keeps its earlier settings until the
     /// listener that uses them has exited.
     pub(super) async fn begin_watch(&mut self, settings: &Settings) -> Result<Coverage, Unknown> {
-        let (protector, control) = (self.protector, self.protector.control());
-        protector.helper.create_directory()?;
+        let (site, control) = (self.site, self.site.control());
+        site.helper.create_directory()?;
         let coverage = match self.coverage.clone() {
             Some(earlier) if earlier.listener == *settings => earlier,
             // Stored writes are delivered under the settings with which they were received.
@@ -220,7 +330,7 @@ impl RecordGuard<'_> {
         };
         self.coverage = Some(coverage.clone());
         // Locking refreshes the consent only for an existing watch. A new one gets its first value here.
-        let plan = protector.link.active_plan();
+        let plan = site.link.active_plan();
         self.accepts_loss |= plan.is_some_and(|plan| plan.accepts_loss);
         self.observe().await;
         Ok(coverage)
@@ -232,7 +342,7 @@ impl RecordGuard<'_> {
         let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {
             _ if settings.peers.is_empty() => RowGaps::default(),
             Some(earlier) => earlier.row_gaps,
-            None => self.protector.row_gaps(&RowGaps::default()).await,
+            None => peers::row_gaps(self.site, &RowGaps::default()).await,
         };
         Coverage {
             listener: settings.clone(),
@@ -253,7 +363,7 @@ impl RecordGuard<'_> {
 
     /// Whether the listener is neither held nor has writes to deliver.
     fn is_idle(&self) -> bool {
-        let control = self.protector.control();
+        let control = self.site.control();
         // A hold is the absence of the release file, which may also be absent before the first listener.
         // `is_finished` means that the queue is empty, and that nobody is diverted or shut out.
         let is_held = || !control.is_released() && self.has_listener_run;
@@ -269,7 +379,7 @@ impl RecordGuard<'_> {
         let Some(coverage) = self.coverage.clone() else {
             return Ok(());
         };
-        let (protector, control) = (self.protector, self.protector.control());
+        let (site, control) = (self.site, self.site.control());
         let is_wanted = plan.map(|plan| plan.needs_listener(self.restarted_by));
         // This also renews the lease, so it must run even if the value is unchanged.
         control.set_wanted(is_wanted == Some(true))?;
@@ -285,9 +395,9 @@ impl RecordGuard<'_> {
         let last_start = self.cache.listener_respawned_at;
         match next_action(&listener, is_idle, is_wanted) {
             Action::EndWatch => {
-                // Waiting for the session while the record is locked could deadlock.
-                if let Some(session) = Session::try_open(protector).await
-                    && session?.state.restart_coverage.is_none()
+                // Waiting for the state while the record is locked could deadlock.
+                if let Some(state) = self.standby.state_file.try_lock().await?
+                    && state.restart_coverage.is_none()
                 {
                     self.end_watch();
                 }
@@ -295,7 +405,7 @@ impl RecordGuard<'_> {
             Action::Respawn if last_start.is_none_or(|at| at.elapsed() >= RESTART_INTERVAL) => {
                 self.cache.listener_respawned_at = Some(Instant::now());
                 let job = Job::Listen(coverage.listener);
-                protector.helper.spawn(job).await?;
+                site.helper.spawn(job).await?;
             }
             Action::Respawn | Action::KeepWatching => {}
         }

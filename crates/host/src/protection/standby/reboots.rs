@@ -9,9 +9,9 @@ use aegis_updates_node::data::outage::{Outage, SharedReboot};
 use aegis_updates_node::data::replication::Note;
 
 use super::record::RecordGuard;
-use crate::protection::carry::run_of;
+use super::sources::is_local;
 use crate::protection::peers::resolve_one;
-use crate::protection::sources::is_local;
+use crate::protection::runs::run_of;
 
 /// How long after a reboot the report waits for the database and the cluster's state.
 const SETTLE_MS: u64 = 15_000;
@@ -41,7 +41,7 @@ impl RecordGuard<'_> {
         let Some((plan, outage)) = self.outage else {
             return false;
         };
-        let plan_end = self.protector.link.plan_end(plan);
+        let plan_end = self.site.link.plan_end(plan);
         if !plan_end.is_some_and(|it| outage.is_after(it)) && !self.was_shared(outage).await {
             let reboot = self.last_reboot();
             return reboot.is_some_and(|(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS);
@@ -75,7 +75,7 @@ impl RecordGuard<'_> {
     async fn shared_reboot(&self) -> Option<(SharedReboot, bool)> {
         let (sampled_unix_ms, booted_unix_ms) = self.last_reboot()?;
         let listener = &self.coverage.as_ref()?.listener;
-        let peers = self.protector.link.peers();
+        let peers = self.site.link.peers();
         if peers.is_empty() || !listener.peers.iter().copied().all(is_local) {
             return None;
         }

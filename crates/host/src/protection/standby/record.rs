@@ -6,13 +6,14 @@
 //! | Is missing | Empty |
 //! | Is damaged | Empty, with a possible loss if peers replicate to the node |
 //!
-//! The record has its own file and lock, because a rehearsal can keep the `Session` for minutes. A
-//! caller that needs both takes the session first.
+//! The record has its own file and lock, because a rehearsal can keep the `StateGuard` for minutes. A
+//! caller that needs both takes that guard first.
 
 use std::ops::{Deref, DerefMut};
 
 use aegis_updates_host_os::storage::files::{self, run_blocking};
 use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::unknown::Unknown;
@@ -22,7 +23,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
-use crate::protection::Protector;
+use super::Standby;
+use crate::protection::site::Site;
 use crate::protection::state::{Coverage, State};
 
 const FILE: &str = "standby.json";
@@ -82,35 +84,37 @@ pub struct Cache {
 
 /// Exclusive access to the record. Dropping it publishes the unreported losses, but does not save.
 pub struct RecordGuard<'a> {
-    pub(super) protector: &'a Protector,
+    pub(super) standby: &'a Standby,
+    pub(super) site: &'a Site,
     pub(super) cache: MutexGuard<'a, Cache>,
 }
 
-impl Protector {
+impl Standby {
     /// Locks the record, and loads it on first use. During a watch, it also refreshes `accepts_loss`,
     /// so that each loss is recorded under the plan's current consent.
     pub(in crate::protection) async fn lock_record(&self) -> Result<RecordGuard<'_>, Unknown> {
-        let mut cache = self.memory.standby.lock().await;
+        let mut cache = self.record.lock().await;
         if cache.stored.is_none() {
-            self.helper.clean_up().await?;
+            self.site.helper.clean_up().await?;
             *cache = self.load_record().await?;
         }
-        if let Some(plan) = self.link.active_plan()
+        if let Some(plan) = self.site.link.active_plan()
             && cache.record.coverage.is_some()
         {
             cache.record.accepts_loss = plan.accepts_loss;
             cache.record.plan = Some(plan.id);
         }
         Ok(RecordGuard {
-            protector: self,
+            standby: self,
+            site: &self.site,
             cache,
         })
     }
 
     async fn load_record(&self) -> Result<Cache, Unknown> {
-        let path = self.helper.directory.join(FILE);
+        let path = self.site.helper.directory.join(FILE);
         let read = run_blocking(move || json_file::read::<Record>(&path)).await;
-        let state = State::load(&self.helper).await?;
+        let state = State::load(&self.site.helper).await?;
         // A damaged record must not keep the node from returning to rotation.
         let read =
             read.inspect_err(|error| tracing::warn!(%error, "ignoring the standby's record"));
@@ -121,7 +125,7 @@ impl Protector {
             record.unreported.extend(Note::Interrupted.loss(false));
         }
         // Each pass renews the lease. An outage in a planned restart is always the plan's.
-        let renewed = self.control().last_renewal_unix_ms();
+        let renewed = self.site.control().last_renewal_unix_ms();
         let sample_unix_ms = renewed.filter(|_| state.restart_coverage.is_none());
         // A planned restart implies a watch and a listener, so its coverage overrides the record's. The
         // record may be damaged, or missing because an earlier release kept none.
@@ -150,7 +154,7 @@ impl RecordGuard<'_> {
     pub async fn save(&mut self) -> Result<(), Unknown> {
         let content = Some(serde_json::json!(self.cache.record));
         if content != self.cache.stored {
-            let path = self.protector.helper.directory.join(FILE);
+            let path = self.site.helper.directory.join(FILE);
             let record = self.cache.record.clone();
             let saved = run_blocking(move || match record == Record::default() {
                 true => files::remove_durably(&path),
@@ -165,8 +169,7 @@ impl RecordGuard<'_> {
 
 impl Drop for RecordGuard<'_> {
     fn drop(&mut self) {
-        let published = &self.protector.memory.pending_losses;
-        published.send_replace(self.unreported.clone());
+        *self.standby.pending_losses.locked() = self.unreported.clone();
     }
 }
 

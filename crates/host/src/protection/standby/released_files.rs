@@ -3,7 +3,7 @@
 use aegis_updates_host_os::storage::released_files::assert_kept;
 
 use super::record::Record;
-use crate::protection::carried::Carried;
+use crate::protection::secrets::Carried;
 use crate::protection::state::State;
 
 #[test]

@@ -10,6 +10,7 @@
 //! it also covers `Layout::in_other_files`. `Facts::consent_covers` tests for both.
 
 pub(super) mod after_crash;
+pub mod carry_step;
 mod conversion;
 pub(super) mod expiry;
 pub mod fence;

@@ -227,10 +227,10 @@ pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unkn
 /// Does nothing during a planned restart.
 pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<(), Unknown> {
     let mut step = Step::load(host).await?;
-    if step.records.restart().is_some() || step.records.is_uncountable() {
+    if step.records.carry_between_restarts().is_none() {
         return Ok(());
     }
-    let result = match step.host.process().await? {
+    let result = match step.host.observe_process().await? {
         Process::Running(binary) => step.import(binary).await,
         Process::Stopped { .. } => step.note_exit().await.map(drop),
     };

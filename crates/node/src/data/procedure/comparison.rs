@@ -71,7 +71,7 @@ impl<H: DataHost> Check<'_, H> {
         if let Some(holder) = self.records.carry().holder()
             && !self.records.carry().export().is_empty()
         {
-            self.host.process().await?;
+            self.host.observe_process().await?;
             let running = self.host.memory().await?.run;
             if running.is_none_or(|run| run.id != holder.run().id) {
                 return Err(Unknown::failed("the database has restarted again"));

@@ -33,7 +33,7 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
     for copy in expiry::unusable(&copies, reachable, &Retained::new()) {
         let records = host.load().await?;
         let is_needed = records.needs(&copy) || records.is_half_restored();
-        if !is_needed && host.process().await? == Process::Running(good) {
+        if !is_needed && host.observe_process().await? == Process::Running(good) {
             host.delete(&copy).await?;
         }
     }

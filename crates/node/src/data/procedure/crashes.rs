@@ -45,7 +45,7 @@ const fn is_due(watch: &CrashWatch) -> bool {
 impl<H: DataHost> Step<'_, H> {
     async fn follow_process(&mut self, is_needed: bool) -> Result<(), Unknown> {
         let began_ms = self.host.unix_ms();
-        self.host.process().await?;
+        self.host.observe_process().await?;
         self.notice_crash(began_ms).await;
         // The count can be slow, and the evidence of a torn file does not return.
         self.store().await?;

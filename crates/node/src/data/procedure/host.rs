@@ -40,9 +40,10 @@ pub trait DataHost {
     /// Replaces the records atomically and durably.
     async fn store(&mut self, records: &Records) -> Result<(), Unknown>;
 
-    async fn process(&mut self) -> Result<Process, Unknown>;
+    /// Finds the database's process, which the following calls then refer to.
+    async fn observe_process(&mut self) -> Result<Process, Unknown>;
 
-    /// Describes the database that `process` last found.
+    /// Describes the database that `observe_process` last found.
     fn layout(&self) -> Layout;
 
     /// Whether the database can count its data, or `None` if it does not respond.
@@ -51,10 +52,10 @@ pub trait DataHost {
     /// Counts the live database.
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown>;
 
-    /// Describes the memory of the database that `process` last found.
+    /// Describes the memory of the database that `observe_process` last found.
     async fn memory(&mut self) -> Result<MemoryState, Unknown>;
 
-    /// Identifies the process that `process` last found.
+    /// Identifies the process that `observe_process` last found.
     fn run(&self) -> Option<Run>;
 
     /// Whether the stopped database has completed a save since this time. A database whose files do not

@@ -176,7 +176,7 @@ impl<H: DataHost> Step<'_, H> {
             self.records.drop_restart();
         }
         if let Some(copy) = &copy {
-            let running = match self.host.process().await? {
+            let running = match self.host.observe_process().await? {
                 Process::Running(binary) => Some(binary),
                 Process::Stopped { .. } => None,
             };
@@ -212,7 +212,7 @@ impl<H: DataHost> Step<'_, H> {
     /// During a restart the process is not asked, because it may be an unverified binary.
     async fn begin(&mut self, task: &DataTask) -> Result<Process, Objection> {
         let began_ms = self.host.unix_ms();
-        let process = self.host.process().await?;
+        let process = self.host.observe_process().await?;
         self.notice_crash(began_ms).await;
         self.finish_restores().await?;
         self.require_repair(task).await?;

@@ -45,7 +45,7 @@ pub enum RebootNote {
 /// becomes a note instead, because the host must remain maintainable.
 pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNote>, Unknown> {
     let mut step = Step::load(host).await?;
-    let Process::Running(_) = step.host.process().await? else {
+    let Process::Running(_) = step.host.observe_process().await? else {
         return Ok(Vec::new());
     };
     let Some(memory) = step.note_exit().await? else {

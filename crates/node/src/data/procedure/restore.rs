@@ -85,7 +85,7 @@ impl<H: DataHost> Step<'_, H> {
         let Some(restart) = self.records.restart().filter(is_due) else {
             return Ok(());
         };
-        let (restores, end) = match self.host.process().await? {
+        let (restores, end) = match self.host.observe_process().await? {
             Process::Stopped { .. } => (restart.unfinished().to_vec(), RestoresEnd::Completed),
             Process::Running(_) => (Vec::new(), RestoresEnd::Abandoned),
         };

@@ -88,7 +88,7 @@ pub async fn before_start(
     if !is_restart && !matches!(purpose, Purpose::BackedUpUpdate(..)) {
         return Ok(());
     }
-    let process = host.process().await?;
+    let process = host.observe_process().await?;
     if matches!(process, Process::Running(_)) {
         return Ok(());
     }

@@ -35,7 +35,7 @@ impl<H: DataHost> Step<'_, H> {
         if self.records.record_unchecked(now_ms)? < retry_ms {
             return self.store().await.map(|()| None);
         }
-        if self.host.process().await? != Process::Running(binary) {
+        if self.host.observe_process().await? != Process::Running(binary) {
             return Ok(None);
         }
         if let Some((copy, _)) = replaced {

@@ -53,7 +53,7 @@ impl<H: DataHost> Step<'_, H> {
             }
             return Ok(self.records.unreported().to_vec());
         };
-        let Process::Running(binary) = self.host.process().await? else {
+        let Process::Running(binary) = self.host.observe_process().await? else {
             let detail = "it is not running".to_owned();
             return Err(Unknown::NoResponse { detail }.into());
         };

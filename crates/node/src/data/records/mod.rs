@@ -95,6 +95,11 @@ impl Records {
         &self.carry
     }
 
+    /// Returns the carry, unless the data is not checked or a planned restart is in charge of the import.
+    pub fn carry_between_restarts(&self) -> Option<&Carry> {
+        (self.restart.is_none() && !self.is_uncountable).then_some(&self.carry)
+    }
+
     pub const fn unreported(&self) -> &[Finding] {
         self.unreported.as_slice()
     }

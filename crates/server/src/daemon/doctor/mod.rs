@@ -17,7 +17,7 @@ use aegis_updates_api::member::Consistency;
 use aegis_updates_api::releases::Releases;
 use aegis_updates_cluster::advice::wait_reasons::WaitKind;
 use aegis_updates_host::availability::checks::CheckFailure;
-use aegis_updates_host::protection::secret_names;
+use aegis_updates_host::protection::secrets::{names, remaining_export};
 use aegis_updates_host_database::adapter;
 use aegis_updates_host_os::installation::marker;
 use aegis_updates_host_os::process::proc;
@@ -121,7 +121,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
         report("login", problem);
     }
     let helper = super::data_helper::helper(config, path);
-    if let Some(problem) = aegis_updates_host::protection::remaining_export(&helper).await {
+    if let Some(problem) = remaining_export(&helper).await {
         report("carried secrets", Some(problem));
     }
     // A marker file next to the binary names the cluster that manages the database. It must be
@@ -193,7 +193,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
         });
     }
     findings.extend(super::shutdown_export::check(config, path, pid, has_login_failed).await);
-    if let Some(problem) = secret_names::describe_lost(&helper).await {
+    if let Some(problem) = names::describe_lost(&helper).await {
         findings.push(Finding {
             name: "lost secrets".to_owned(),
             problem: Some(problem),

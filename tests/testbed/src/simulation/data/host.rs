@@ -272,7 +272,7 @@ impl DataHost for ModelHost<'_> {
         Ok(())
     }
 
-    async fn process(&mut self) -> Result<Process, Unknown> {
+    async fn observe_process(&mut self) -> Result<Process, Unknown> {
         self.operate()?;
         let installed = Some(self.host.model.installed);
         let process = self.host.model.running.as_ref();

@@ -7,6 +7,8 @@ use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::progress::Step;
+use aegis_updates_node::data::carry_step::{CarryFacts, CarryStep, PlanActivity, next_carry_step};
+use aegis_updates_node::data::host::DataHost as _;
 use aegis_updates_node::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_node::host_machine::{
     DataCopy, DataEffect, DataOutcome, Effect, Failure, Input, LaunchConfig, Protection,
@@ -218,7 +220,7 @@ impl World {
         }
     }
 
-    /// Whether the host keeps its export, and watches for crashes.
+    /// Whether the host watches for crashes.
     fn needs_crash_protection(&self, id: MemberId) -> bool {
         let member = self.member(id);
         let machine = member.agent.machine.as_ref();
@@ -248,16 +250,40 @@ impl World {
 
     /// Runs the daemon's check for an unplanned restart.
     pub fn catch_up(&mut self, id: MemberId) {
-        let is_needed = self.needs_crash_protection(id);
+        let member = self.member(id);
+        let intent = member.state.nodes.get(&member.name);
+        let intent = intent.and_then(|node| node.intent.as_ref());
+        let plan = PlanActivity::of(member.state.active_plan().is_some(), intent);
+        let machine = member.agent.machine.as_ref();
+        let is_node_failing = machine.is_none_or(|it| it.is_failing());
         let losses = self.with_data(id, |model| {
-            let records = &model.host.data.records;
-            if !model.config.uses_vault
-                || !records.carry().is_followed()
-                || records.restart().is_some()
-            {
+            let data = &model.host.data;
+            let carry = data.records.carry_between_restarts();
+            let Some(carry) = carry.filter(|it| model.config.uses_vault && it.is_followed()) else {
                 return Vec::new();
-            }
-            let _ = complete(procedure::catch_up(model, is_needed));
+            };
+            let runs = carry.holder().map(|it| it.run()).zip(model.run());
+            let facts = CarryFacts {
+                plan,
+                is_node_failing,
+                is_export_from_stop: false,
+                is_stop_pending: false,
+                is_holder_running: runs.is_some_and(|(holder, run)| holder.is_same_as(run)),
+                has_export_file: !data.export.is_empty(),
+                has_vault_changed: carry.has_changed(data.vault_written_at),
+            };
+            // The next pass repeats a step that fails.
+            let _ = match next_carry_step(carry, &facts) {
+                CarryStep::Wait | CarryStep::Watch => Ok(()),
+                CarryStep::Import if !model.host.is_healthy(model.now_ms) => Ok(()),
+                CarryStep::RenewExport => complete(procedure::export_for_reboot(model)).map(drop),
+                CarryStep::Recover
+                | CarryStep::Import
+                | CarryStep::DropExport
+                | CarryStep::RecordVault => {
+                    complete(procedure::catch_up(model, facts.needs_export()))
+                }
+            };
             let mut losses = procedure::lost_in_crash(&model.host.data.records);
             losses.retain(|_| !model.is_killed);
             losses

@@ -18,10 +18,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use super::Protector;
-use super::peers::peer_arguments;
-use super::state::State;
 use crate::helper::listener::Settings;
+use crate::protection::peers::peer_arguments;
+use crate::protection::site::Site;
+use crate::protection::state::State;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(700);
 const RESPONSE_MAX: u64 = 4096;
@@ -30,7 +30,7 @@ const RESPONSE_MAX: u64 = 4096;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sources {
     pub plan: Option<PlanId>,
-    addresses: BTreeSet<IpAddr>,
+    pub addresses: BTreeSet<IpAddr>,
     /// The listening addresses of the peers whose source is in `addresses`.
     measured: BTreeSet<IpAddr>,
     /// The other peers, except those that are known to be down.
@@ -67,7 +67,7 @@ async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
 }
 
 /// Returns the source that the kernel would choose. Connecting a UDP socket sends nothing.
-pub(super) fn route_source(target: SocketAddr) -> Option<IpAddr> {
+pub(in crate::protection) fn route_source(target: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = match target {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -117,82 +117,79 @@ async fn recent_clients(settings: &Settings) -> BTreeSet<SocketAddr> {
         .collect()
 }
 
-impl Protector {
-    /// Whether it is known that no node of the cluster sends its writes to another.
-    pub(super) async fn is_unreplicated(&self) -> bool {
-        let state = State::load(&self.helper).await;
-        state.is_ok_and(|it| has_no_peers(it.last_launch()))
-            && self.link.others_have_no_peers().await
-    }
+/// Whether it is known that no node of the cluster sends its writes to another.
+pub(super) async fn is_unreplicated(site: &Site) -> bool {
+    let state = State::load(&site.helper).await;
+    state.is_ok_and(|it| has_no_peers(it.last_launch())) && site.link.others_have_no_peers().await
+}
 
-    pub(crate) fn peer_sources(&self) -> BTreeSet<IpAddr> {
-        self.memory.sources.borrow().addresses.clone()
+/// Measures the peers with these `host:port` names, and adds the results to those of the plan.
+/// `settings` has the addresses that they listen on.
+pub(super) async fn measure(
+    site: &Site,
+    mut sources: Sources,
+    settings: &Settings,
+    names: &BTreeSet<String>,
+) -> Sources {
+    let plan = site.link.active_plan().map(|plan| plan.id);
+    let members = site.link.peers();
+    if sources.plan != plan {
+        sources = Sources::default();
     }
-
-    /// Measures the peers with these `host:port` names, and adds the results to those of the plan.
-    /// `settings` has the addresses that they listen on.
-    pub(super) async fn measure_sources(&self, settings: &Settings, names: &BTreeSet<String>) {
-        let plan = self.link.active_plan().map(|plan| plan.id);
-        let members = self.link.peers();
-        let mut sources = self.memory.sources.borrow().clone();
-        if sources.plan != plan {
-            sources = Sources::default();
+    sources.plan = plan;
+    let earlier = recent_clients(settings).await;
+    let requests = members
+        .iter()
+        .map(|peer| site.link.sources_of(peer, settings.peers.clone()));
+    let reports = join_all(requests).await;
+    let clients = recent_clients(settings).await;
+    for (peer, report) in members.iter().zip(reports) {
+        if report.is_empty() {
+            continue;
         }
-        sources.plan = plan;
-        let earlier = recent_clients(settings).await;
-        let requests = members
-            .iter()
-            .map(|peer| self.link.sources_of(peer, settings.peers.clone()));
-        let reports = join_all(requests).await;
-        let clients = recent_clients(settings).await;
-        for (peer, report) in members.iter().zip(reports) {
-            if report.is_empty() {
-                continue;
-            }
-            sources
-                .measured
-                .extend(resolve(&peer.address).await.iter().map(SocketAddr::ip));
-            let translated = clients
-                .difference(&earlier)
-                .filter(|client| report.iter().any(|it| it.port() == client.port()));
-            for source in report.iter().chain(translated) {
-                sources.addresses.insert(source.ip().to_canonical());
-            }
+        sources
+            .measured
+            .extend(resolve(&peer.address).await.iter().map(SocketAddr::ip));
+        let translated = clients
+            .difference(&earlier)
+            .filter(|client| report.iter().any(|it| it.port() == client.port()));
+        for source in report.iter().chain(translated) {
+            sources.addresses.insert(source.ip().to_canonical());
         }
-        // A peer may have no daemon that responds. It is measured if it runs on this host, or has
-        // connected from the address that it listens on.
-        let mut unknown: Vec<String> = Vec::new();
-        for name in names {
-            let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
-            for &address in &addresses {
-                if is_local(address) {
-                    let own = SocketAddr::new(address, settings.database.port());
-                    sources.addresses.extend(route_source(settings.database));
-                    sources.addresses.extend(route_source(own));
-                    sources.measured.insert(address);
-                } else if sources.addresses.contains(&address)
-                    || clients.iter().any(|it| it.ip() == address)
-                {
-                    sources.measured.insert(address);
-                }
-            }
-            if sources.measured.is_disjoint(&addresses) {
-                unknown.push(name.clone());
-            }
-        }
-        let mut marked_down = Vec::new();
-        for database in self.link.marked_down_databases() {
-            marked_down.extend(resolve(&database).await);
-            unknown.retain(|name| *name != database);
-        }
-        let marked_down = &marked_down;
-        let running = join_all(unknown.into_iter().map(|name| async move {
-            let addresses = resolve(&name).await;
-            (!is_down(&addresses, marked_down).await).then_some(name)
-        }));
-        sources.unmeasured = running.await.into_iter().flatten().collect();
-        self.memory.sources.send_replace(sources);
     }
+    // A peer may have no daemon that responds. It is measured if it runs on this host, or has
+    // connected from the address that it listens on.
+    let mut unknown: Vec<String> = Vec::new();
+    for name in names {
+        let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
+        for &address in &addresses {
+            if is_local(address) {
+                let own = SocketAddr::new(address, settings.database.port());
+                sources.addresses.extend(route_source(settings.database));
+                sources.addresses.extend(route_source(own));
+                sources.measured.insert(address);
+            } else if sources.addresses.contains(&address)
+                || clients.iter().any(|it| it.ip() == address)
+            {
+                sources.measured.insert(address);
+            }
+        }
+        if sources.measured.is_disjoint(&addresses) {
+            unknown.push(name.clone());
+        }
+    }
+    let mut marked_down = Vec::new();
+    for database in site.link.marked_down_databases() {
+        marked_down.extend(resolve(&database).await);
+        unknown.retain(|name| *name != database);
+    }
+    let marked_down = &marked_down;
+    let running = join_all(unknown.into_iter().map(|name| async move {
+        let addresses = resolve(&name).await;
+        (!is_down(&addresses, marked_down).await).then_some(name)
+    }));
+    sources.unmeasured = running.await.into_iter().flatten().collect();
+    sources
 }
 
 #[cfg(test)]

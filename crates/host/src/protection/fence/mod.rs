@@ -1,25 +1,32 @@
-//! Keeps the fence from becoming the outage (R18): tries it, lets the restart's own commands finish,
-//! steps aside, and reviews a fence that outlasts the host's attempts.
+//! Shuts clients out during a planned restart (`restart`), and keeps that fence from becoming the outage
+//! (R18): tries it, lets the restart's own commands finish, steps aside, and reviews a fence that outlasts
+//! the host's attempts.
 
+mod restart;
+
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::process::tcp::{self, StateFlags};
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::shut_out::FenceCause;
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::fence::{Review, Terms, review};
 use aegis_updates_node::data::replication::Note;
 use aegis_updates_node::host_machine::HealthProbe;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::Protector;
+use super::listener_start::POLL_INTERVAL;
 use super::peers::local_settings;
-use super::replay::POLL_INTERVAL;
-use super::session::Session;
+use super::site::Site;
+use super::standby::Standby;
+use super::standby::sources::is_local;
 use super::state::State;
+use super::state_file::StateFile;
 use crate::helper::Job;
 use crate::helper::listener::{Obstacle, try_source};
 
@@ -33,80 +40,105 @@ pub async fn find_obstacle(address: &str) -> Option<Obstacle> {
     try_source(database).await?.err()
 }
 
-impl Session<'_> {
+/// Directs the listener during a planned restart.
+pub struct FenceControl {
+    site: Arc<Site>,
+    state_file: Arc<StateFile>,
+    standby: Arc<Standby>,
+    /// When this daemon shut clients out for the current restart.
+    held_since: Mutex<Option<Instant>>,
+    /// `None` until the driver has run.
+    is_progressing: Mutex<Option<bool>>,
+    /// The result of the last review, and since when it applies.
+    cause: Mutex<Option<(FenceCause, u64)>>,
+}
+
+impl FenceControl {
+    pub(super) fn new(site: Arc<Site>, state_file: Arc<StateFile>, standby: Arc<Standby>) -> Self {
+        Self {
+            site,
+            state_file,
+            standby,
+            held_since: Mutex::default(),
+            is_progressing: Mutex::default(),
+            cause: Mutex::default(),
+        }
+    }
+
+    /// Implements `DataHost::try_fence`.
     pub(super) async fn check_source(&self) -> Result<(), Unknown> {
-        let Protector {
-            adapter,
-            address,
-            helper,
-            ..
-        } = self.protector;
         // A host that cannot install the rules does not need the address.
-        if adapter.can_refuse_clients()
-            && let Some(obstacle) = find_obstacle(address).await
-            && helper.run::<()>(Job::ProbeListener).await.is_ok()
+        if self.site.adapter.can_refuse_clients()
+            && let Some(obstacle) = find_obstacle(&self.site.address).await
+            && self.site.helper.run::<()>(Job::ProbeListener).await.is_ok()
         {
             return Err(Unknown::unavailable(obstacle.to_string()));
         }
         Ok(())
     }
-}
 
-impl Protector {
     /// Whether a listener keeps clients from the database.
     pub fn shuts_clients_out(&self) -> bool {
-        self.control().shuts_clients_out()
+        self.site.control().shuts_clients_out()
+    }
+
+    /// Whether this host expects to skip the waits for a load balancer.
+    pub(crate) fn skips_balancer_waits(&self) -> bool {
+        let readiness = &self.site.readiness;
+        self.makes_clients_wait() && readiness.has_no_balancer() && !readiness.is_followed()
+    }
+
+    pub(super) fn makes_clients_wait(&self) -> bool {
+        let state = self.state_file.published();
+        let is_uncountable = state.is_some_and(|it| it.records.is_uncountable());
+        self.site.clients_wait && self.site.adapter.can_refuse_clients() && !is_uncountable
     }
 
     /// Records the result of `Host::is_restart_progressing`.
     pub fn note_progress(&self, is_progressing: bool) {
-        if self
-            .memory
-            .is_progressing
-            .send_replace(Some(is_progressing))
-            != Some(is_progressing)
-        {
-            self.control().set_given_up(!is_progressing);
+        let earlier = self.is_progressing.locked().replace(is_progressing);
+        if earlier != Some(is_progressing) {
+            self.site.control().set_given_up(!is_progressing);
         }
     }
 
     pub fn has_given_up(&self) -> bool {
-        *self.memory.is_progressing.borrow() == Some(false)
+        *self.is_progressing.locked() == Some(false)
     }
 
     /// Returns why clients are still shut out, although the host has given up.
-    pub fn fence_cause(&self) -> Option<FenceCause> {
-        let cause = self.memory.fence_cause.borrow().map(|(cause, _)| cause);
+    pub fn cause(&self) -> Option<FenceCause> {
+        let cause = self.cause.locked().map(|(cause, _)| cause);
         cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
     }
 
     /// Lets clients in if the host has given up and the fence protects nothing. Called every second.
-    pub async fn review_fence(&self, probe: &HealthProbe) -> Result<(), Unknown> {
+    pub async fn review(&self, probe: &HealthProbe) -> Result<(), Unknown> {
         if !self.has_given_up() || !self.shuts_clients_out() {
-            self.memory.fence_cause.send_replace(None);
+            *self.cause.locked() = None;
             return Ok(());
         }
-        let (now_ms, earlier) = (boot_clock::now_ms(), *self.memory.fence_cause.borrow());
+        let (now_ms, earlier) = (boot_clock::now_ms(), *self.cause.locked());
         let earlier = earlier.map(|(cause, since_ms)| (cause, now_ms - since_ms));
         match review(
-            &State::load(&self.helper).await?.records,
+            &State::load(&self.site.helper).await?.records,
             &probe.database,
             probe.responds(),
             earlier,
         ) {
             Review::Keep(cause) if earlier.is_some_and(|it| it.0 == cause) => {}
             Review::Keep(cause) => {
-                self.memory.fence_cause.send_replace(Some((cause, now_ms)));
+                *self.cause.locked() = Some((cause, now_ms));
             }
             // A new attempt ends `has_given_up` before it takes this lock.
             Review::LetIn => {
-                if let Ok(_lock) = self.memory.lock.try_lock()
+                if let Some(_state) = self.state_file.try_lock().await?
                     && self.has_given_up()
                 {
                     tracing::warn!("letting clients in, although the data is not checked");
                     // A release alone would leave the fence up while the database is unhealthy.
                     let changed = self.change_terms(Terms::Peers).await;
-                    return self.control().release().and(changed);
+                    return self.site.control().release().and(changed);
                 }
             }
         }
@@ -115,7 +147,7 @@ impl Protector {
 
     /// Whether the last comparison failed only because the database refused to serve some data.
     pub async fn lacks_only_access(&self) -> bool {
-        let state = State::load(&self.helper).await.ok();
+        let state = State::load(&self.site.helper).await.ok();
         let restart = state.as_ref().and_then(|it| it.records.restart());
         restart.is_some_and(|it| !it.missing().is_empty() && it.lacks_only_access())
     }
@@ -124,8 +156,8 @@ impl Protector {
     /// because its rollback would then need consent.
     pub async fn admit_stop_command(&self) {
         if self.shuts_clients_out()
-            && let Some(group) = self.process.stop_command_group().await
-            && State::load(&self.helper)
+            && let Some(group) = self.site.process.stop_command_group().await
+            && State::load(&self.site.helper)
                 .await
                 .is_ok_and(|it| !it.records.has_started())
             && let Err(why) = self.change_terms(Terms::Except(group)).await
@@ -137,7 +169,7 @@ impl Protector {
 
     /// Waits for the fence that follows `admit_stop_command`. Until then, there is none.
     pub async fn end_admission(&self) {
-        if matches!(self.control().terms(), Terms::Except(_))
+        if matches!(self.site.control().terms(), Terms::Except(_))
             && let Err(why) = self.change_terms(Terms::Everyone).await
         {
             tracing::warn!(%why, "cannot raise the fence again after the stop");
@@ -147,11 +179,12 @@ impl Protector {
     /// Fails the connections of a command that runs before the database does, as a closed port would.
     /// That command and the listener would otherwise wait for each other.
     pub async fn unblock_commands(&self) -> Result<(), Unknown> {
-        let control = self.control();
+        let control = self.site.control();
         if !control.is_running() {
             return Ok(());
         }
         let port = self
+            .site
             .address
             .rsplit(':')
             .next()
@@ -160,19 +193,17 @@ impl Protector {
         let mut sockets = open
             .await
             .map_err(|why| Unknown::failed(format!("cannot list the sockets: {why}")))?;
-        sockets.retain(|it| {
-            Some(it.remote().port()) == port && super::sources::is_local(it.remote().ip())
-        });
+        sockets.retain(|it| Some(it.remote().port()) == port && is_local(it.remote().ip()));
         if sockets.is_empty() {
             return Ok(());
         }
         let blocks_stop = control.shuts_clients_out() && control.terms() == Terms::Everyone;
-        let Some(command) = self.process.awaited_command(blocks_stop).await else {
+        let Some(command) = self.site.process.awaited_command(blocks_stop).await else {
             return Ok(());
         };
         // Another node on this machine may have the same port.
-        let state = State::load(&self.helper).await?;
-        let bind = local_settings(&self.address, state.last_launch())
+        let state = State::load(&self.site.helper).await?;
+        let bind = local_settings(&self.site.address, state.last_launch())
             .await?
             .bind;
         sockets.retain(|it| bind.is_unspecified() || it.remote().ip() == bind);
@@ -190,21 +221,22 @@ impl Protector {
             .map_err(|why| Unknown::failed(format!("cannot list the processes: {why}")))?
         {
             inodes if inodes.is_empty() => Ok(()),
-            inodes => self.helper.run(Job::ResetSockets(inodes)).await,
+            inodes => self.site.helper.run(Job::ResetSockets(inodes)).await,
         }
     }
 
     /// Removes the rules for a start of `binary` on its own files.
     pub async fn step_aside(&self, binary: Digest) -> Result<(), Unknown> {
-        let session = Session::open(self).await?;
-        let is_ready = session.state.records.can_start_on_own_files(binary);
-        let coverage = session.state.restart_coverage.as_ref();
-        let Some(coverage) = coverage.filter(|_| is_ready && self.control().is_running()) else {
+        let state = self.state_file.lock().await?;
+        let is_ready = state.records.can_start_on_own_files(binary);
+        let coverage = state.restart_coverage.as_ref();
+        let Some(coverage) = coverage.filter(|_| is_ready && self.site.control().is_running())
+        else {
             return Ok(());
         };
         tracing::warn!("starting the previous binary without the firewall rules");
         if !coverage.listener.peers.is_empty() {
-            let mut record = self.lock_record().await?;
+            let mut record = self.standby.lock_record().await?;
             record.note([Note::SteppedAside]);
             // On a full disk, the loss is reported from memory.
             let _ = record.save().await;
@@ -214,17 +246,17 @@ impl Protector {
 
     /// Stores the peers' writes again after `step_aside`.
     pub async fn step_back(&self, has_started: bool) -> Result<(), Unknown> {
-        if self.control().terms() != Terms::Nobody {
+        if self.site.control().terms() != Terms::Nobody {
             return Ok(());
         }
         self.change_terms(Terms::Peers).await?;
-        let mut session = Session::open(self).await?;
-        session.state.has_stepped_aside = has_started;
-        session.persist().await
+        let mut state = self.state_file.lock().await?;
+        state.has_stepped_aside = has_started;
+        state.persist().await
     }
 
     async fn change_terms(&self, terms: Terms) -> Result<(), Unknown> {
-        let control = self.control();
+        let control = self.site.control();
         control.set_terms(&terms)?;
         let confirmed = async {
             while control.terms_in_effect() != terms && control.is_running() {

@@ -22,14 +22,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::carried::{self, Carried, read_vault};
-use super::carry::{run_of, running_holder, vault_written_in};
-use super::catalog::Catalog;
-use super::launcher::Helper;
-use super::session::Session;
-use super::state::State;
 use super::stop_unit::Owners;
-use super::volatile;
+use super::{vault_written_in, volatile};
 use crate::helper::file_jobs::Location;
+use crate::protection::catalog::Catalog;
+use crate::protection::launcher::Helper;
+use crate::protection::runs::{run_of, running_holder};
+use crate::protection::state::State;
+use crate::protection::state_file::StateGuard;
 
 const FILE: &str = "stopped.json";
 const LOCK_FILE: &str = "stopped.lock";
@@ -180,45 +180,48 @@ pub(super) async fn discard(helper: &Helper) -> Result<(), Unknown> {
     carried::remove(carried::with_unfinished(path(helper))).await
 }
 
-/// Whether the exported process has yet to exit. If its stop was cancelled or has spared it, this
-/// deletes the export, which could otherwise revive a secret much later.
-pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, Unknown> {
-    let Ok(written) = path(helper).metadata().and_then(|it| it.modified()) else {
-        return Ok(false);
-    };
-    let _lock = lock(helper).await?;
+/// Returns the process of an export that the daemon has not adopted, if that process still runs.
+async fn exported_process(helper: &Helper) -> Result<Option<ProcessIdentity>, Unknown> {
     let stopped = carried::read::<Stopped>(&path(helper)).await?;
-    let Some(process) = stopped.as_ref().and_then(|it| running_holder(&it.carry)) else {
-        return Ok(false);
-    };
-    let is_spared = !written.elapsed().is_ok_and(|it| it < EXIT_WAIT)
-        && Owners::is_spared(process.pid).await
-        && process.is_running();
-    if is_spared {
-        discard(helper).await?;
-    }
-    Ok(!is_spared)
+    Ok(stopped.and_then(|it| running_holder(&it.carry)))
 }
 
-impl Session<'_> {
-    /// Makes the export of a process that has exited the daemon's own. Safe to repeat.
-    pub(super) async fn adopt_stop_export(&mut self) -> Result<(), Unknown> {
-        let helper = &self.protector.helper;
-        if !carried::with_unfinished(path(helper))
-            .iter()
-            .any(|it| it.exists())
-        {
+/// Whether the exported process has yet to exit.
+pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, Unknown> {
+    Ok(path(helper).exists() && exported_process(helper).await?.is_some())
+}
+
+/// Deletes the export if its stop was cancelled or has spared the process. It could otherwise revive
+/// a secret much later.
+pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), Unknown> {
+    let Ok(written) = path(helper).metadata().and_then(|it| it.modified()) else {
+        return Ok(());
+    };
+    let _lock = lock(helper).await?;
+    if let Some(process) = exported_process(helper).await?
+        && !written.elapsed().is_ok_and(|it| it < EXIT_WAIT)
+        && Owners::is_spared(process.pid).await
+        && process.is_running()
+    {
+        discard(helper).await?;
+    }
+    Ok(())
+}
+
+/// Makes the export of a process that has exited the daemon's own. Safe to repeat.
+pub(super) async fn adopt(helper: &Helper, state: &mut StateGuard<'_>) -> Result<(), Unknown> {
+    let files = carried::with_unfinished(path(helper));
+    if !files.iter().any(|it| it.exists()) {
+        return Ok(());
+    }
+    let _lock = lock(helper).await?;
+    if let Some(Stopped { carry, carried }) = carried::read(&path(helper)).await? {
+        if running_holder(&carry).is_some() {
             return Ok(());
         }
-        let _lock = lock(helper).await?;
-        if let Some(Stopped { carry, carried }) = carried::read(&path(helper)).await? {
-            if running_holder(&carry).is_some() {
-                return Ok(());
-            }
-            carried.write(helper).await?;
-            self.state.records.carry_mut().adopt(carry);
-            self.persist().await?;
-        }
-        discard(helper).await
+        carried.write(helper).await?;
+        state.records.carry_mut().adopt(carry);
+        state.persist().await?;
     }
+    discard(helper).await
 }

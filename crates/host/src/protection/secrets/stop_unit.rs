@@ -17,8 +17,6 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-use super::Protector;
-
 /// How long the export may take. systemd kills it a little later.
 pub const TIME_LIMIT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
@@ -29,6 +27,15 @@ pub struct StopUnit {
     prefix: Vec<OsString>,
     export: Vec<OsString>,
     failed_at: Mutex<Option<Instant>>,
+}
+
+/// The result of an attempt to create the unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Arming {
+    /// The unit exists, is not wanted, or cannot be created. `doctor` reports the last case.
+    Settled,
+    /// The database is starting or stopping, so a later attempt may succeed.
+    Postponed,
 }
 
 /// The units whose stop can end a process.
@@ -153,8 +160,34 @@ impl StopUnit {
         }
     }
 
-    /// Returns false if the database's unit is still starting or stopping.
-    async fn arm(&self, owners: Result<Owners, Error>) -> Result<bool, Error> {
+    /// Stops the unit in the background, so that a plan's stop of the database does not wait for it.
+    pub(super) fn disarm(&self) {
+        let node = self.node.clone();
+        tokio::spawn(async move {
+            if let Err(why) = remove(&node).await {
+                tracing::debug!(%why, "the export's unit will stop with the database");
+            }
+        });
+    }
+
+    /// Creates the unit for this process, if it is missing.
+    pub(super) async fn arm(&self, process: ProcessIdentity) -> Arming {
+        let mut failed_at = self.failed_at.lock().await;
+        if failed_at.is_some_and(|it| it.elapsed() < RETRY_DELAY) {
+            return Arming::Settled;
+        }
+        let owners = Owners::of(process.pid);
+        if !process.is_running() {
+            return Arming::Postponed;
+        }
+        self.create(owners).await.unwrap_or_else(|why| {
+            tracing::warn!(%why, "a shutdown will not export the secrets");
+            *failed_at = Some(Instant::now());
+            Arming::Settled
+        })
+    }
+
+    async fn create(&self, owners: Result<Owners, Error>) -> Result<Arming, Error> {
         let owners = owners?;
         let units = owners.0.join(" ");
         let settings =
@@ -165,10 +198,10 @@ impl StopUnit {
         );
         if std::fs::read_to_string(unit_file(&self.node)).is_ok_and(|it| it.contains(&description))
         {
-            return Ok(true);
+            return Ok(Arming::Settled);
         }
         if owners.jobs().await?.any {
-            return Ok(false);
+            return Ok(Arming::Postponed);
         }
         remove(&self.node).await?;
         let export = Vec::from_iter(self.export.iter().map(|word| format!("{word:?}"))).join(" ");
@@ -193,39 +226,9 @@ impl StopUnit {
             &name(&self.node),
             "true",
         ]);
-        run_manager("systemd", command).await.map(|_| true)
-    }
-}
-
-impl Protector {
-    /// Stops the unit in the background, so that a plan's stop of the database does not wait for it.
-    pub(super) fn disarm_stop_unit(&self) {
-        if let Some(node) = self.stop_unit.as_ref().map(|it| it.node.clone()) {
-            tokio::spawn(async move {
-                if let Err(why) = remove(&node).await {
-                    tracing::debug!(%why, "the export's unit will stop with the database");
-                }
-            });
-        }
-    }
-
-    /// Creates the unit if it is wanted and missing. Returns false if that has to wait. `doctor`
-    /// reports a failure.
-    pub(super) async fn arm_stop_unit(&self, process: Option<ProcessIdentity>) -> bool {
-        let Some((unit, process)) = self.stop_unit.as_ref().zip(process) else {
-            return true;
-        };
-        let mut failed_at = unit.failed_at.lock().await;
-        if failed_at.is_some_and(|it| it.elapsed() < RETRY_DELAY) {
-            return true;
-        }
-        let owners = Owners::of(process.pid);
-        process.is_running()
-            && unit.arm(owners).await.unwrap_or_else(|why| {
-                tracing::warn!(%why, "a shutdown will not export the secrets");
-                *failed_at = Some(Instant::now());
-                false
-            })
+        run_manager("systemd", command)
+            .await
+            .map(|_| Arming::Settled)
     }
 }
 

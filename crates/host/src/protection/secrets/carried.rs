@@ -15,13 +15,13 @@ use aegis_updates_model::data::unknown::Unknown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::launcher::Helper;
+use crate::protection::launcher::Helper;
 
 const FILE: &str = "carried.json";
 const REPLACED_FILE: &str = "replaced-secrets.json";
 
 #[derive(Default, Serialize, Deserialize)]
-pub(super) struct Carried {
+pub(in crate::protection) struct Carried {
     pub secrets: Secrets,
     pub shield: Shield,
     /// The values that a merge has replaced before they were imported.

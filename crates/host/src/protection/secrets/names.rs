@@ -9,8 +9,9 @@ use aegis_updates_host_os::storage::json_file;
 use aegis_updates_model::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 
-use super::launcher::Helper;
-use super::{Protector, carried};
+use super::carried;
+use crate::protection::launcher::Helper;
+use crate::protection::site::Site;
 
 const FILE: &str = "secret-names.json";
 
@@ -60,26 +61,22 @@ pub async fn describe_lost(helper: &Helper) -> Option<String> {
     })
 }
 
-impl Protector {
-    /// Returns whether the names are recorded. They only improve a report, so a failure is no error.
-    pub(super) async fn record_secret_names(&self) -> bool {
-        let recorded = async {
-            let held = self.adapter.as_aegis()?.list_secrets().await?;
-            update(&self.helper, |it| {
-                it.record_listing(BTreeSet::from_iter(held))
-            })
-            .await
-        };
-        !self.carries_secrets || !recorded.await.is_err_and(|why| why.is_interruption())
+/// Records the names that the vault lists, unless secrets may not be written to this host's disk.
+pub(super) async fn record_held(site: &Site) -> Result<(), Unknown> {
+    if !site.carries_secrets {
+        return Ok(());
     }
+    let held = BTreeSet::from_iter(site.adapter.as_aegis()?.list_secrets().await?);
+    update(&site.helper, |it| it.record_listing(held)).await
+}
 
-    /// Marks all names as lost, and then clears the mark of each name that the vault still lists.
-    pub(super) async fn record_secrets_lost(&self) {
-        if let Err(why) = update(&self.helper, Names::record_loss).await {
-            tracing::warn!(%why, "cannot record the names of the lost secrets");
-        }
-        self.record_secret_names().await;
+/// Marks all names as lost, and then clears the mark of each name that the vault still lists. The
+/// names only improve a report, so a failure is no error.
+pub(in crate::protection) async fn record_lost(site: &Site) {
+    if let Err(why) = update(&site.helper, Names::record_loss).await {
+        tracing::warn!(%why, "cannot record the names of the lost secrets");
     }
+    let _ = record_held(site).await;
 }
 
 #[cfg(test)]

@@ -1,0 +1,167 @@
+//! Holds the listener before a planned stop, and has it replay the stored writes afterwards.
+//! `Standby` covers the rest of the plan.
+
+use std::time::Duration;
+
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::replication::{Note, pauses_plan};
+use aegis_updates_node::host_machine::DataOutcome;
+use tokio::time::Instant;
+
+use super::FenceControl;
+use crate::helper::listener::Control;
+use crate::protection::listener_start::{START_TIMEOUT, await_listener};
+use crate::protection::peers::{self, await_outgoing_writes};
+use crate::protection::standby::Measurement;
+use crate::protection::state::Coverage;
+use crate::protection::state_file::StateGuard;
+
+/// How long one attempt waits for the replay. The host state machine retries until its own
+/// deadline.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl FenceControl {
+    /// Starts the listener for a restart that is about to begin, so that the node is out of rotation
+    /// for less time. Returns whether clients will wait.
+    pub async fn prepare_listener(&self) -> Result<bool, Unknown> {
+        let mut state = self.state_file.lock().await?;
+        if !self.site.adapter.can_refuse_clients() || state.records.is_uncountable() {
+            return Ok(false);
+        }
+        let listener = match state.restart_coverage.clone() {
+            Some(coverage) => coverage.listener,
+            None => {
+                state.observe_process().await?;
+                let found = self.standby.discover_peers(&mut state, Measurement::Fresh);
+                let Some(settings) = found.await? else {
+                    return Ok(false);
+                };
+                self.standby.start(&state, &settings).await?.listener
+            }
+        };
+        Ok(listener.refuses_clients && listener.clients_wait)
+    }
+
+    /// Starts to measure how long clients are held.
+    pub(in crate::protection) fn begin_timing(&self) {
+        *self.held_since.locked() = Some(Instant::now());
+    }
+
+    /// Makes the listener refuse clients and store replicated writes, and waits until the requests in
+    /// flight have finished or were cut. Fails only if replicated writes would be missed.
+    pub(in crate::protection) async fn hold(
+        &self,
+        state: &mut StateGuard<'_>,
+    ) -> Result<(), Unknown> {
+        state.has_stepped_aside = false;
+        // An earlier attempt's settings are reused.
+        let found = match &state.restart_coverage {
+            Some(coverage) => Some(coverage.listener.clone()),
+            None => {
+                let found = self.standby.discover_peers(state, Measurement::OncePerPlan);
+                found.await?
+            }
+        };
+        let Some(mut settings) = found else {
+            return Ok(());
+        };
+        let hold = async {
+            if state.restart_coverage.is_none() {
+                let coverage = self.standby.start(state, &settings).await?;
+                settings.clone_from(&coverage.listener);
+                state.restart_coverage = Some(coverage);
+                state.persist().await?;
+                let mut unmeasured = self.standby.unmeasured_peers();
+                unmeasured.retain(|_| !settings.peers.is_empty());
+                let mut record = self.standby.lock_record().await?;
+                record.note(unmeasured.into_iter().map(Note::Unmeasured));
+            }
+            self.site.control().hold()?;
+            let is_held = |control: &Control| control.is_holding(settings.refuses_clients);
+            await_listener(&self.site, &settings, START_TIMEOUT, is_held).await
+        };
+        let result = hold.await;
+        match result {
+            // A node that no peer replicates to can restart without a listener.
+            Err(why) if settings.peers.is_empty() => {
+                tracing::warn!(%why, "cannot refuse clients during the restart");
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    /// Sets up again a hold that has lapsed, and lets the node's own writes reach its peers.
+    ///
+    /// A failure does not prevent the stop, because the binary is already swapped and a rollback
+    /// would need a stop too. The outage is then reported as a possible loss.
+    pub async fn before_stop(&self) {
+        let prepare = async {
+            let mut state = self.state_file.lock().await?;
+            if state.restart_coverage.is_some() {
+                self.hold(&mut state).await?;
+                await_outgoing_writes(&self.site, &state).await;
+                // Otherwise the next sample could not tell that a new listener preceded the stop.
+                let mut record = self.standby.lock_record().await?;
+                record.restarted_by = self.site.link.active_plan().map(|plan| plan.id);
+                record.observe().await;
+                record.save().await?;
+            }
+            Ok::<_, Unknown>(())
+        };
+        if let Err(why) = prepare.await {
+            tracing::warn!(%why, "cannot store replicated writes during the restart");
+        }
+    }
+
+    /// Lets the listener replay the stored writes, and waits until clients can connect again.
+    pub(in crate::protection) async fn replay(
+        &self,
+        state: &mut StateGuard<'_>,
+    ) -> Result<DataOutcome, Unknown> {
+        let site = &self.site;
+        let control = site.control();
+        let mut gaps = Vec::new();
+        let mut held = None;
+        let are_waiting =
+            site.clients_wait && control.fence().is_some() && !state.has_stepped_aside;
+        if let Some(Coverage { listener, row_gaps }) = &state.restart_coverage {
+            control.release()?;
+            await_listener(site, listener, REPLAY_TIMEOUT, Control::is_finished).await?;
+            let since = self.held_since.locked().take().filter(|_| are_waiting);
+            if let Some(since) = since {
+                let held_ms = since.elapsed().as_millis() as u64;
+                tracing::info!(held_ms, "clients are let in again");
+            }
+            held = since.map(|it| Note::ClientsHeld {
+                seconds: it.elapsed().as_secs() + 1,
+            });
+            if !listener.peers.is_empty() {
+                gaps = peers::row_gaps(site, row_gaps).await.since(row_gaps);
+            }
+        }
+        let mut record = self.standby.lock_record().await?;
+        // A database that recovers after the host has given up does not show that the rules were at fault.
+        let has_stepped_aside =
+            std::mem::take(&mut state.has_stepped_aside) && !self.has_given_up();
+        let refused = control.take_refusal().then_some(Note::ClientsRefused);
+        record.note(refused.or(held));
+        if state.restart_coverage.take().is_some() {
+            record.collect_report().await?;
+            state.persist().await?;
+        }
+        record.note(gaps);
+        // A kill can lose this outcome, so the record keeps the losses until `confirm_losses_reported`.
+        // The cluster merges the second report, and these losses have no count that it could double.
+        let mut lost = record.unreported.clone();
+        lost.retain(pauses_plan);
+        Ok(DataOutcome {
+            notes: std::mem::take(&mut record.notes),
+            pause: !lost.is_empty(),
+            lost,
+            has_stepped_aside,
+            ..DataOutcome::default()
+        })
+    }
+}

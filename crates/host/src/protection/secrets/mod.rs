@@ -1,0 +1,229 @@
+//! Carries Aegis's secrets and shield settings across a restart, which forgets them.
+//!
+//! The secrets are exported at three moments, and at no other:
+//!
+//! | When | Trigger | Code |
+//! |---|---|---|
+//! | A plan is about to stop the database | `procedure::protect`, once clients are shut out | `Secrets::export` |
+//! | An operator drains the node, or the vault changes during that drain | `protection::reboot`, and `CarryStep::RenewExport` | `Secrets::export` |
+//! | systemd is about to stop the database outside a plan | The unit that `stop_unit` creates | `stop_export` |
+//!
+//! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if one
+//! is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise `monitor` does.
+
+mod carried;
+mod monitor;
+pub mod names;
+pub mod stop_export;
+pub mod stop_unit;
+pub(crate) mod volatile;
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+
+use aegis_updates_host_database::adapter::aegis::vault;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::carry::{AWAITS_UNSEALING, Export, ExportMode, Exported};
+use aegis_updates_model::data::unknown::Unknown;
+
+pub(super) use self::carried::Carried;
+use self::carried::{keep_replaced, paths, probe, read_vault, replaced_problem};
+pub(crate) use self::monitor::SecretsMonitor;
+use self::stop_unit::StopUnit;
+use super::launcher::Helper;
+use super::live_files::inspector;
+use super::runs::running_holder;
+use super::site::Site;
+use super::state::State;
+use super::state_file::{StateFile, StateGuard};
+
+/// Owns the export's files, and the unit that writes one at a shutdown.
+pub struct Secrets {
+    site: Arc<Site>,
+    state_file: Arc<StateFile>,
+    /// Set if the secrets may also be written when systemd stops the database.
+    stop_unit: Option<StopUnit>,
+    /// Why the last import failed, unless it was only interrupted.
+    last_refusal: Mutex<Option<Unknown>>,
+}
+
+impl Secrets {
+    pub(super) fn new(
+        site: Arc<Site>,
+        state_file: Arc<StateFile>,
+        stop_unit: Option<StopUnit>,
+    ) -> Self {
+        Self {
+            site,
+            state_file,
+            stop_unit,
+            last_refusal: Mutex::default(),
+        }
+    }
+
+    pub(super) const fn exports_at_shutdown(&self) -> bool {
+        self.stop_unit.is_some()
+    }
+
+    /// Implements `DataHost::export`.
+    pub(super) async fn export(
+        &self,
+        state: &StateGuard<'_>,
+        mode: ExportMode,
+    ) -> Result<Exported, Unknown> {
+        if !self.site.carries_secrets {
+            return Err(Unknown::unavailable("`database.carry_secrets` is off"));
+        }
+        let aegis = self.site.adapter.as_aegis()?;
+        let helper = &self.site.helper;
+        if let Some(unit) = &self.stop_unit
+            && self.site.control().fence().is_some()
+        {
+            unit.disarm();
+        }
+        let vault = read_vault(aegis, mode).await?;
+        if mode == ExportMode::Probe {
+            return Ok(probe(aegis, vault).await);
+        }
+        let earlier = Carried::read(helper).await?;
+        let carry = state.records.carry();
+        let (carried, exported) = earlier.renew(aegis, vault, mode, carry).await?;
+        // Its successor would have responded with nothing.
+        if !state.running().is_some_and(ProcessIdentity::is_running) {
+            return Err(Unknown::failed("the database exited during the export"));
+        }
+        carried.write(helper).await?;
+        stop_export::discard(helper).await?;
+        Ok(exported)
+    }
+
+    /// Implements `DataHost::import`.
+    pub(super) async fn import(
+        &self,
+        state: &StateGuard<'_>,
+        mut parts: Export,
+    ) -> Result<Export, Unknown> {
+        tracing::info!("importing what a restart forgot");
+        let aegis = self.site.adapter.as_aegis()?;
+        let carried = Carried::read(&self.site.helper).await?;
+        let mut imported = Ok(());
+        if parts.secrets > 0 {
+            let control = self.site.control();
+            let fence = control.fence();
+            let is_fenced = || fence.is_some() && control.fence() == fence;
+            imported = match aegis.import_secrets(&carried.secrets, is_fenced).await {
+                Ok(replaced) if state.records.carry().is_from_stop() => {
+                    keep_replaced(&self.site.helper, [&carried.replaced, &replaced]).await
+                }
+                result => result.map(drop),
+            };
+            // The leader must learn of a sealed vault before it takes the next node.
+            self.record_import_result(&imported);
+            // A node may return to rotation with a sealed vault, and needs its shield by then.
+            if imported != Err(Unknown::sealed()) || state.records.restart().is_none() {
+                imported.clone()?;
+            }
+            parts.secrets = carried.secrets.0.len() as u64;
+        }
+        parts.has_settings &= !carried.shield.is_default();
+        if parts.has_settings
+            && let Err(why) = aegis.import_shield(carried.shield, unix_ms()).await
+        {
+            if why.is_interruption() || why.is_login() {
+                return Err(why);
+            }
+            tracing::warn!(%why, "the database refuses the shield's settings");
+            parts.has_settings = false;
+        }
+        imported.map(|()| parts)
+    }
+
+    pub(super) async fn delete_export(&self) -> Result<(), Unknown> {
+        Carried::default().write(&self.site.helper).await
+    }
+
+    /// Continues from the export that a stop by systemd has left, if there is one.
+    pub(super) async fn adopt_stop_export(
+        &self,
+        state: &mut StateGuard<'_>,
+    ) -> Result<(), Unknown> {
+        let adopted = stop_export::adopt(&self.site.helper, state).await;
+        adopted.inspect_err(|why| *self.last_refusal.locked() = Some(why.clone()))
+    }
+
+    fn record_import_result(&self, result: &Result<(), Unknown>) {
+        let refusal = result.as_ref().err().filter(|why| !why.is_interruption());
+        *self.last_refusal.locked() = refusal.cloned();
+    }
+
+    /// Describes the exported secrets that the database lacks.
+    pub fn import_problem(&self) -> Option<String> {
+        match self.import_refusal() {
+            Some(why) if why == Unknown::sealed() => Some(AWAITS_UNSEALING.to_owned()),
+            Some(why) => Some(format!(
+                "the secrets from before a restart cannot be imported: {why}"
+            )),
+            None => replaced_problem(&self.site.helper),
+        }
+    }
+
+    pub fn awaits_unsealing(&self) -> bool {
+        self.import_refusal() == Some(Unknown::sealed())
+    }
+
+    /// Returns why the database has refused an import that is still due.
+    fn import_refusal(&self) -> Option<Unknown> {
+        let why = self.last_refusal.locked().clone()?;
+        let state = self.state_file.published()?;
+        let carry = state.records.carry_between_restarts()?;
+        let is_due = carry.is_import_due() && carry.export().secrets > 0;
+        (is_due || stop_export::path(&self.site.helper).exists()).then_some(why)
+    }
+
+    /// Whether the database is healthy, and has been unsealed if the last import met a sealed vault.
+    async fn can_import(&self) -> bool {
+        if !self.site.adapter.health().await.healthy {
+            return false;
+        }
+        let was_sealed = *self.last_refusal.locked() == Some(Unknown::sealed());
+        match self.site.adapter.as_aegis() {
+            Ok(aegis) if was_sealed => !aegis.vault_status().await.is_ok_and(|it| it.sealed),
+            _ => true,
+        }
+    }
+}
+
+/// Describes an export whose import is overdue, for `doctor`. Any other export is a normal part of a
+/// plan or a drain, and the daemon deletes it afterwards.
+pub async fn remaining_export(helper: &Helper) -> Option<String> {
+    let path = paths(helper).into_iter().find(|path| path.exists())?;
+    let records = State::load(helper).await.ok().map(|it| it.records);
+    let is_overdue = records.is_none_or(|it| it.carry().is_import_due() && it.restart().is_none());
+    is_overdue.then(|| {
+        format!(
+            "{} holds secrets or shield settings that are not imported yet. The daemon imports them once the \
+             database runs, accepts the login and has an unsealed vault",
+            path.display()
+        )
+    })
+}
+
+/// Returns an export that may hold the only copy of some secrets, because no process has them yet.
+pub async fn unimported_export(helper: &Helper) -> Option<PathBuf> {
+    let from_stop = stop_export::path(helper);
+    if from_stop.exists() {
+        return Some(from_stop);
+    }
+    let path = paths(helper).into_iter().find(|path| path.exists())?;
+    let records = State::load(helper).await.ok().map(|it| it.records);
+    let is_imported = records
+        .is_some_and(|it| !it.carry().is_import_due() && running_holder(it.carry()).is_some());
+    (!is_imported).then_some(path)
+}
+
+pub(super) fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
+    vault::written_unix_ms(inspector(data_dir)?)
+}

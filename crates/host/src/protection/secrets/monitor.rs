@@ -1,0 +1,222 @@
+//! Follows the database's process between planned restarts. Each pass gathers the facts, asks
+//! `next_carry_step`, and carries out that one step.
+
+use std::time::Duration;
+
+use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_model::data::carry::Carry;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::carry_step::{CarryFacts, CarryStep, PlanActivity, next_carry_step};
+use aegis_updates_node::data::procedure;
+use tokio::time::Instant;
+
+use super::carried::paths;
+use super::stop_unit::Arming;
+use super::volatile::VolatileWatch;
+use super::{names, stop_export, vault_written_in};
+use crate::protection::Protector;
+use crate::protection::runs::running_holder;
+use crate::protection::session::Session;
+use crate::protection::state::State;
+
+/// An Aegis without users logs a warning for each request, so this cannot be much shorter.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) struct SecretsMonitor<'a> {
+    protector: &'a Protector,
+    /// See `CarryFacts::is_export_from_stop`.
+    is_export_from_stop: bool,
+    holder: HolderWatch,
+}
+
+/// What the monitor has seen of one process.
+#[derive(Default)]
+struct HolderWatch {
+    process: Option<ProcessIdentity>,
+    next_check: Option<Instant>,
+    /// The time of the vault's files when its names were last recorded.
+    named_unix_ms: Option<u64>,
+    volatile: VolatileWatch,
+}
+
+impl<'a> SecretsMonitor<'a> {
+    pub fn new(protector: &'a Protector) -> Self {
+        Self {
+            protector,
+            is_export_from_stop: false,
+            holder: HolderWatch::default(),
+        }
+    }
+
+    /// Runs one pass. Returns what a restart outside a plan has lost, until `confirm_reported`.
+    pub async fn run_pass(&mut self) -> Result<Vec<LostData>, Unknown> {
+        let site = &self.protector.site;
+        let state = self.protector.state_file.published();
+        let Some(state) = state.filter(|_| site.adapter.as_aegis().is_ok()) else {
+            return Ok(Vec::new());
+        };
+        let Some(carry) = state.records.carry_between_restarts() else {
+            return Ok(Vec::new());
+        };
+        stop_export::discard_if_spared(&site.helper).await?;
+        self.track(carry);
+        let facts = self.gather_facts(&state, carry).await?;
+        match next_carry_step(carry, &facts) {
+            CarryStep::Wait => Ok(Vec::new()),
+            CarryStep::Recover => self.catch_up().await,
+            CarryStep::Import => match self.protector.secrets.can_import().await {
+                true => self.catch_up().await,
+                false => Ok(Vec::new()),
+            },
+            CarryStep::RenewExport => {
+                self.renew_export().await?;
+                self.watch(&state).await.map(|()| Vec::new())
+            }
+            CarryStep::DropExport | CarryStep::RecordVault => {
+                self.watch(&state).await?;
+                self.catch_up().await
+            }
+            CarryStep::Watch => self.watch(&state).await.map(|()| Vec::new()),
+        }
+    }
+
+    /// Forgets the losses that have reached the ledger.
+    pub async fn confirm_reported(&self) -> Result<(), Unknown> {
+        procedure::confirm_crash_reported(&mut Session::begin(self.protector).await?).await
+    }
+
+    /// Brings the monitor's own state in line with the carry.
+    fn track(&mut self, carry: &Carry) {
+        let is_cluster_unknown = self.plan_activity() == PlanActivity::Unknown;
+        self.is_export_from_stop =
+            is_cluster_unknown && (self.is_export_from_stop || carry.is_from_stop());
+        let process = running_holder(carry);
+        if self.holder.process != process {
+            self.holder = HolderWatch {
+                process,
+                ..HolderWatch::default()
+            };
+        }
+    }
+
+    fn plan_activity(&self) -> PlanActivity {
+        let Some(applied) = self.protector.site.link.applied() else {
+            return PlanActivity::Unknown;
+        };
+        PlanActivity::of(applied.is_plan_active, applied.intent.as_ref())
+    }
+
+    async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, Unknown> {
+        let helper = &self.protector.site.helper;
+        let plan = self.plan_activity();
+        let reads_vault = plan == PlanActivity::DrainsNode || self.holder.is_check_due();
+        let written = reads_vault.then(|| self.vault_written(state)).flatten();
+        Ok(CarryFacts {
+            plan,
+            is_node_failing: self.protector.is_failing(),
+            is_export_from_stop: self.is_export_from_stop,
+            is_stop_pending: stop_export::is_stop_pending(helper).await?,
+            is_holder_running: self.holder.process.is_some(),
+            has_export_file: paths(helper).iter().any(|path| path.exists()),
+            has_vault_changed: written.is_some_and(|it| carry.has_changed(it)),
+        })
+    }
+
+    /// Returns `None` without a data directory, or if the daemon's sandbox hides it. Only a survey of
+    /// all files would then show a change.
+    fn vault_written(&self, state: &State) -> Option<Option<u64>> {
+        let location = self.protector.site.location_of(state.last_launch())?;
+        vault_written_in(&location.path).ok()
+    }
+
+    async fn arm_stop_unit(&self, process: Option<ProcessIdentity>) -> Arming {
+        match self.protector.secrets.stop_unit.as_ref().zip(process) {
+            Some((unit, process)) => unit.arm(process).await,
+            None => Arming::Settled,
+        }
+    }
+
+    /// Runs `procedure::catch_up`, unless a step of a plan is running.
+    async fn catch_up(&mut self) -> Result<Vec<LostData>, Unknown> {
+        let Some(mut session) = Session::try_begin(self.protector).await? else {
+            return Ok(Vec::new());
+        };
+        session.state.observe_process().await?;
+        let arming = self.arm_stop_unit(session.state.running()).await;
+        let is_new_process = self.holder.process.is_none() && session.state.running().is_some();
+        if is_new_process {
+            record_keeps_secrets(&mut session).await?;
+        }
+        // The session may have adopted an export from a stop.
+        let carry = session.state.records.carry();
+        self.track(carry);
+        let facts = self.gather_facts(&session.state, carry).await?;
+        // The export stays until the next stop is certain to make another.
+        let is_needed = facts.needs_export() || arming == Arming::Postponed;
+        let result = Box::pin(procedure::catch_up(&mut session, is_needed)).await;
+        self.protector.secrets.record_import_result(&result);
+        let lost = procedure::lost_in_crash(&session.state.records);
+        if lost.iter().any(|it| it.model == VAULT_MODEL) {
+            Box::pin(names::record_lost(&self.protector.site)).await;
+        }
+        match result {
+            Err(why) if lost.is_empty() => Err(why),
+            _ => Ok(lost),
+        }
+    }
+
+    async fn renew_export(&self) -> Result<(), Unknown> {
+        match Session::try_begin(self.protector).await? {
+            Some(mut session) => Box::pin(procedure::export_for_reboot(&mut session))
+                .await
+                .map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Keeps the stop unit armed, and records at intervals what an exit of the holder would lose.
+    async fn watch(&mut self, state: &State) -> Result<(), Unknown> {
+        self.arm_stop_unit(self.holder.process).await;
+        let Protector {
+            site, state_file, ..
+        } = self.protector;
+        // A step of a plan makes its own record.
+        if !self.holder.is_check_due() || state_file.try_lock().await?.is_none() {
+            return Ok(());
+        }
+        self.holder.next_check = Some(Instant::now() + CHECK_INTERVAL);
+        if site.location_of(state.last_launch()).is_none() {
+            return Box::pin(self.holder.volatile.update(site, state_file, state)).await;
+        }
+        if let Some(written) = self.vault_written(state)
+            && written != self.holder.named_unix_ms
+        {
+            let recorded = names::record_held(site).await;
+            if !recorded.is_err_and(|why| why.is_interruption()) {
+                self.holder.named_unix_ms = written;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl HolderWatch {
+    fn is_check_due(&self) -> bool {
+        self.next_check.is_none_or(|at| at <= Instant::now())
+    }
+}
+
+/// Stores whether the running version and its settings keep the secrets in the database's files.
+async fn record_keeps_secrets(session: &mut Session<'_>) -> Result<(), Unknown> {
+    let aegis = session.site.adapter.as_aegis()?;
+    let Some(launch) = session.state.last_launch() else {
+        return Ok(());
+    };
+    let directory = session.state.location().map(|it| it.path);
+    let keeps_secrets = aegis.keeps_secrets(launch, directory.as_deref()).await;
+    let carry = session.state.records.carry_mut();
+    carry.record_keeps_secrets(keeps_secrets);
+    session.state.persist().await
+}

@@ -1,0 +1,143 @@
+//! Serializes the changes to the stored `State`, and shares its last stored value.
+
+use std::ops::{Deref, DerefMut};
+use std::sync::Arc;
+
+use aegis_updates_host_managers::RunningProcess;
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::host::Process;
+use tokio::sync::{Mutex, MutexGuard};
+
+use super::site::Site;
+use super::state::State;
+use crate::helper::file_jobs::Location;
+use crate::helper::sandbox::Confinement;
+
+/// Owns `state.json`. A step of the data checks holds its lock throughout, so steps never overlap.
+pub(super) struct StateFile {
+    site: Arc<Site>,
+    lock: Mutex<()>,
+    published: std::sync::Mutex<Option<Arc<State>>>,
+}
+
+/// Exclusive access to the state. A change takes effect with `persist`.
+pub(super) struct StateGuard<'a> {
+    file: &'a StateFile,
+    state: State,
+    /// The state as it is on disk.
+    stored: Arc<State>,
+    /// The database's process at the last `observe_process`.
+    running: Option<ProcessIdentity>,
+    _lock: MutexGuard<'a, ()>,
+}
+
+impl StateFile {
+    pub fn new(site: Arc<Site>) -> Self {
+        Self {
+            site,
+            lock: Mutex::default(),
+            published: std::sync::Mutex::default(),
+        }
+    }
+
+    pub async fn lock(&self) -> Result<StateGuard<'_>, Unknown> {
+        self.load(self.lock.lock().await).await
+    }
+
+    /// Returns `None` while a step is running.
+    pub async fn try_lock(&self) -> Result<Option<StateGuard<'_>>, Unknown> {
+        match self.lock.try_lock() {
+            Ok(lock) => self.load(lock).await.map(Some),
+            Err(_) => Ok(None),
+        }
+    }
+
+    /// Returns the stored state without waiting for a step, or `None` until it has been read.
+    pub fn published(&self) -> Option<Arc<State>> {
+        self.published.locked().clone()
+    }
+
+    async fn load<'a>(&'a self, lock: MutexGuard<'a, ()>) -> Result<StateGuard<'a>, Unknown> {
+        let state = State::load(&self.site.helper).await?;
+        Ok(StateGuard {
+            file: self,
+            stored: self.publish(&state),
+            state,
+            running: None,
+            _lock: lock,
+        })
+    }
+
+    fn publish(&self, state: &State) -> Arc<State> {
+        let stored = Arc::new(state.clone());
+        *self.published.locked() = Some(stored.clone());
+        stored
+    }
+}
+
+impl StateGuard<'_> {
+    pub fn stored(&self) -> &State {
+        &self.stored
+    }
+
+    pub const fn running(&self) -> Option<ProcessIdentity> {
+        self.running
+    }
+
+    /// Returns where the data is, if that is known.
+    pub fn location(&self) -> Option<Location> {
+        self.file.site.location_of(self.last_launch())
+    }
+
+    /// Writes the state if it has changed.
+    pub async fn persist(&mut self) -> Result<(), Unknown> {
+        if self.state != *self.stored {
+            self.state.save(&self.file.site.helper).await?;
+            self.stored = self.file.publish(&self.state);
+        }
+        Ok(())
+    }
+
+    /// Finds the database's process, and stores the settings with which it was started.
+    pub async fn observe_process(&mut self) -> Result<Process, Unknown> {
+        let site = &self.file.site;
+        let running = RunningProcess::find(&*site.process, &site.digests).await;
+        let running = running.map_err(|error| Unknown::failed(error.to_string()))?;
+        self.running = running.map(|running| running.identity);
+        let Some(RunningProcess { identity, digest }) = running else {
+            let digests = site.digests.clone();
+            let install = site.install.clone();
+            let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
+            return Ok(Process::Stopped { installed });
+        };
+        // Trials reuse these settings. Those of an unverified process may be what is wrong with it,
+        // so they never replace known ones.
+        if !self.records.has_started() || self.launch_of(digest).is_none() {
+            let launch = Launch::from_pid(identity.pid);
+            let why = "cannot read the arguments of the database's process";
+            let launch = launch.ok_or_else(|| Unknown::failed(why))?;
+            self.record_launch(digest, launch);
+            self.confinement = Confinement::of(identity.pid);
+            self.persist().await?;
+        }
+        Ok(Process::Running(digest))
+    }
+}
+
+impl Deref for StateGuard<'_> {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+impl DerefMut for StateGuard<'_> {
+    fn deref_mut(&mut self) -> &mut State {
+        &mut self.state
+    }
+}

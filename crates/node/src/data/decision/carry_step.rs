@@ -1,0 +1,144 @@
+//! Chooses what a host does about the secrets between planned restarts.
+//!
+//! The *holder* is the process whose exit loses the secrets. A host repeats this decision every second.
+
+use aegis_updates_model::data::Carry;
+use aegis_updates_model::fleet::intent::{Goal, Intent};
+
+/// What the cluster is doing, as far as this host knows.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PlanActivity {
+    /// The host does not have the cluster's state yet.
+    Unknown,
+    Idle,
+    /// An operator has drained this node, and may reboot its host at any time.
+    DrainsNode,
+    /// Any other plan is active.
+    Active,
+}
+
+impl PlanActivity {
+    pub fn of(is_plan_active: bool, intent: Option<&Intent>) -> Self {
+        match intent {
+            _ if !is_plan_active => Self::Idle,
+            Some(intent) if intent.goal == Goal::Drain => Self::DrainsNode,
+            Some(_) | None => Self::Active,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct CarryFacts {
+    pub plan: PlanActivity,
+    /// A plan has left the node unhealthy.
+    pub is_node_failing: bool,
+    /// The export was made as systemd stopped the database, and `plan` has been unknown since.
+    pub is_export_from_stop: bool,
+    /// systemd has had the secrets exported for a stop, and that process has yet to exit.
+    pub is_stop_pending: bool,
+    pub is_holder_running: bool,
+    pub has_export_file: bool,
+    /// The holder is known to have written its vault since the carry last recorded it.
+    pub has_vault_changed: bool,
+}
+
+impl CarryFacts {
+    /// Whether an export must stay on disk after its import. A plan keeps it for a crash, and so does a
+    /// node that the plan leaves unhealthy. An export from a stop does not wait for the cluster's state.
+    pub const fn needs_export(&self) -> bool {
+        match self.plan {
+            PlanActivity::Unknown => !self.is_export_from_stop,
+            PlanActivity::Idle => self.is_node_failing,
+            PlanActivity::DrainsNode | PlanActivity::Active => true,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum CarryStep {
+    Wait,
+    /// Record the holder's exit before its successor overwrites the evidence, and report any loss.
+    Recover,
+    /// Once a process serves, give it what it is owed, and make it the holder.
+    Import,
+    /// Export again. Clients that bypass the load balancer can still write to a drained node.
+    RenewExport,
+    /// Delete the export, so that secrets are on disk no longer than necessary.
+    DropExport,
+    /// Record the time of the vault's files, which shows after a crash that the holder had secrets.
+    RecordVault,
+    /// Only keep track of what the holder has.
+    Watch,
+}
+
+/// Returns the next step. The first condition that applies decides.
+pub fn next_carry_step(carry: &Carry, facts: &CarryFacts) -> CarryStep {
+    let has_holder_exited = carry.holder().is_some() && !facts.is_holder_running;
+    let is_owed = carry.is_import_due() || carry.is_in_doubt();
+    if facts.is_stop_pending {
+        CarryStep::Wait
+    } else if has_holder_exited || !carry.lost().is_empty() {
+        CarryStep::Recover
+    } else if is_owed || carry.holder().is_none() {
+        CarryStep::Import
+    } else if facts.plan == PlanActivity::DrainsNode && facts.has_vault_changed {
+        CarryStep::RenewExport
+    } else if facts.has_export_file && !facts.needs_export() {
+        CarryStep::DropExport
+    } else if carry.export().is_empty() && facts.has_vault_changed {
+        CarryStep::RecordVault
+    } else {
+        CarryStep::Watch
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::CarryStep::*;
+    use super::PlanActivity::*;
+    use super::*;
+
+    #[test]
+    fn step_follows_the_carry_and_the_facts() {
+        for (plan, conditions, expected) in [
+            (Idle, "", Import),
+            (Idle, "holder running", Watch),
+            (Idle, "holder", Recover),
+            (Idle, "holder stopping", Wait),
+            (Idle, "holder running lost", Recover),
+            (Idle, "holder running due export", Import),
+            (Idle, "holder running doubt", Import),
+            (Idle, "holder running changed", RecordVault),
+            (Idle, "holder running export", DropExport),
+            (Idle, "holder running export failing", Watch),
+            (Active, "holder running export changed", Watch),
+            (DrainsNode, "holder running export", Watch),
+            (DrainsNode, "holder running export changed", RenewExport),
+            (Unknown, "holder running export", Watch),
+            (Unknown, "holder running export rebooted", DropExport),
+        ] {
+            let has = |word| conditions.contains(word);
+            let holder = json!({ "run": { "id": [1, 1], "started_unix_ms": 1 } });
+            let carry = json!({
+                "holder": has("holder").then_some(holder),
+                "export": { "secrets": u8::from(has("export")), "has_settings": false },
+                "is_import_due": has("due"),
+                "may_have_lost": has("doubt"),
+                "lost": has("lost").then_some("vault").as_slice(),
+            });
+            let facts = CarryFacts {
+                plan,
+                is_node_failing: has("failing"),
+                is_export_from_stop: has("rebooted"),
+                is_stop_pending: has("stopping"),
+                is_holder_running: has("running"),
+                has_export_file: has("export"),
+                has_vault_changed: has("changed"),
+            };
+            let step = next_carry_step(&serde_json::from_value(carry).unwrap(), &facts);
+            assert_eq!(step, expected, "{plan:?} {conditions}");
+        }
+    }
+}
