@@ -1,6 +1,7 @@
 //! Tests how a host keeps and reports the possible losses of replicated writes.
 
 use std::fs;
+use std::net::TcpListener;
 use std::sync::Arc;
 
 use aegis_updates_host::protection::Protector;
@@ -149,5 +150,28 @@ async fn report_that_cannot_be_cleared_is_counted_once() {
         let losses = daemon.standby.watch_replication().await.unwrap();
         let counted: u64 = losses.iter().filter_map(|loss| loss.records).sum();
         assert_eq!(counted, rejected);
+    }
+}
+
+#[tokio::test]
+async fn outage_is_a_loss_unless_a_sample_after_the_plan_precedes_it() {
+    for is_database_up_at_the_end in [true, false] {
+        let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+        let address = port.address();
+        let settings = json!({ "health": { "url": format!("http://{address}/") } });
+        let start_daemon = || protector(directory.path(), &port, settings.clone());
+        let daemon = start_daemon();
+        let listener = json!({ "database": address, "bind": port.ip, "peers": ["127.0.0.1"] });
+        let record = json!({ "watched": { "listener": listener, "row_gaps": {} } });
+        let checks = &daemon.site.helper.directory;
+        fs::create_dir_all(checks.join("writes")).unwrap();
+        fs::write(checks.join("writes/open"), "").unwrap();
+        fs::write(checks.join("standby.json"), record.to_string()).unwrap();
+
+        let database = is_database_up_at_the_end.then(|| TcpListener::bind(&address).unwrap());
+        daemon.standby.finish_before_exit().await.unwrap();
+        drop(database);
+        let losses = start_daemon().standby.watch_replication().await.unwrap();
+        assert_eq!(losses.is_empty(), is_database_up_at_the_end, "{losses:?}");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aegis_updates_host_database::adapter::Peer;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::handover::HandoverFacts;
 use aegis_updates_model::fleet::intent::Permit;
 use aegis_updates_model::fleet::observation::Observation;
@@ -44,11 +44,6 @@ pub trait ClusterLink: Send + Sync + 'static {
 
     /// Returns the active plan that protects this node's replicated writes, if any.
     fn active_plan(&self) -> Option<ActivePlan> {
-        None
-    }
-
-    /// Returns when a plan has ended, in Unix milliseconds.
-    fn plan_end(&self, _plan: PlanId) -> Option<u64> {
         None
     }
 

@@ -40,6 +40,7 @@ impl Forecaster<'_> {
         };
         let is_in_memory = self.lacks_directory(Some(&launch));
         if is_in_memory {
+            forecast.may_erase_points = true;
             forecast.erases = self.erased_models(&launch).await;
         }
         // Without warnings, both probes have just passed.

@@ -13,6 +13,10 @@ pub const STRANDED_WRITES: &str = "moved clients' writes stay on the other node,
      replicate this data. A load balancer or a hook follows drains; to make clients wait instead, see \
      docs/guides/balancers.md";
 
+/// The warning for `Forecast::may_erase_points` (R26).
+pub const UNCOUNTED_POINTS: &str = "without --data-dir, a restart erases the points of any unregistered metric, \
+     and they cannot be counted unless Aegis's last 1,000 operations name it";
+
 /// Why a host would refuse to restart its database. An empty value does not rule out a refusal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -20,6 +24,8 @@ pub const STRANDED_WRITES: &str = "moved clients' writes stay on the other node,
 pub struct Forecast {
     /// The data models that a restart erases, because the database has no data directory.
     pub erases: BTreeSet<String>,
+    /// The database has no data directory, so a restart may also erase points that cannot be counted.
+    pub may_erase_points: bool,
     /// The host cannot run a rehearsal.
     pub cannot_rehearse: bool,
     /// The host cannot store the writes that peers replicate during the restart.
@@ -35,6 +41,7 @@ pub struct Forecast {
     pub settings: SettingsForecast,
 }
 
+const POINTS_MODEL: &str = "timeseries";
 const CUTS_SAVE: &str = "a plan's stop can cut the database's save short";
 const UNWRAP: &str = "To avoid that, start the database without a wrapper process or a pipe";
 
@@ -121,6 +128,7 @@ impl Forecast {
         self.erases
             .retain(|model| !policy.accepts(model) && !policy.accepts(OTHER_FILES));
         self.cannot_rehearse &= !policy.skip_rehearsal;
+        self.may_erase_points &= !policy.accepts(POINTS_MODEL);
         self.misses_writes &= !policy.accepts(REPLICATED_WRITES);
         self
     }
@@ -137,12 +145,13 @@ impl Forecast {
 
     pub fn erasure_warning(&self) -> Option<String> {
         let models = Vec::from_iter(self.erases.iter().cloned()).join(",");
-        (!models.is_empty()).then(|| {
-            format!(
-                "the database runs without --data-dir, so a restart erases its data, and plans on this node need \
-                 --accept-loss {models}"
-            )
-        })
+        if models.is_empty() {
+            return self.may_erase_points.then(|| UNCOUNTED_POINTS.to_owned());
+        }
+        Some(format!(
+            "the database runs without --data-dir, so a restart erases its data, and plans on this node need \
+             --accept-loss {models}"
+        ))
     }
 }
 
@@ -158,6 +167,7 @@ mod tests {
             skips_balancer_waits: false,
             strands_writes: false,
             save_risk: None,
+            may_erase_points: false,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,
             misses_writes: true,

@@ -49,20 +49,6 @@ fn outage_of(database_stop: u64, daemon_stop: u64) -> Outage {
 const BOOT: u64 = 100;
 
 #[test]
-fn reboot_raises_an_alarm_only_during_the_plan() {
-    let plan_end = 20;
-    for (database_stop, daemon_stop) in (0..40).flat_map(|a| (0..40).map(move |b| (a, b))) {
-        let is_reported = !outage_of(database_stop, daemon_stop).is_after(plan_end * 1000);
-        let case = format!("the database stops at {database_stop}, the daemon at {daemon_stop}");
-        if database_stop.min(daemon_stop) >= plan_end - 1 {
-            assert!(!is_reported, "R22: false alarm if {case}");
-        } else if database_stop.min(daemon_stop) < plan_end - 3 {
-            assert!(is_reported, "R6: no report if {case}");
-        }
-    }
-}
-
-#[test]
 fn reboot_in_a_plan_raises_no_alarm_if_every_peer_was_down_too() {
     // The database starts 10 s after the boot, and the daemon stops at 30.
     for (database_stop, booted, peer_start, is_reported) in [

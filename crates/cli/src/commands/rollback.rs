@@ -139,6 +139,9 @@ pub(crate) async fn rollback(
                     note!("warning: {STRANDED_WRITES}");
                 }
                 for node in preview.waves.iter().flatten() {
+                    if let Some(warning) = node.forecast.erasure_warning() {
+                        note!("warning: {}: {warning}", node.node);
+                    }
                     if let Some(risk) = node.forecast.save_risk {
                         note!("warning: {}: {risk}", node.node);
                     }

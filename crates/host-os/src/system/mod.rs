@@ -1,5 +1,6 @@
-//! Operating system facilities: thread priorities, clocks, mutexes, sessions and users.
+//! Operating system facilities: addresses, thread priorities, clocks, mutexes, sessions and users.
 
+pub mod address;
 pub mod background;
 pub mod blocking;
 pub mod boot_clock;

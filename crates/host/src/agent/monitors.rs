@@ -9,7 +9,7 @@ use aegis_updates_node::data::replication::PAUSE_MAX_MS;
 use aegis_updates_node::host_machine::{DataOutcome, Input};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
@@ -192,6 +192,7 @@ async fn monitor_replication(
     };
     // The last error, so that a repeated one is logged only once.
     let mut last_error = None;
+    let mut changes = protector.site.link.changes();
     loop {
         let is_plan_active = protector.site.link.active_plan().is_some();
         let report = async {
@@ -206,12 +207,19 @@ async fn monitor_replication(
             tracing::warn!(%why, "cannot maintain the write listener");
         }
         last_error = error;
-        sleep(if is_plan_active {
-            LISTENER_CHECK_INTERVAL
+        if is_plan_active {
+            // A script may cut the power as soon as its plan has ended, so the last sample must not wait.
+            let ended = async {
+                while protector.site.link.active_plan().is_some() {
+                    if changes.changed().await.is_err() {
+                        std::future::pending::<()>().await;
+                    }
+                }
+            };
+            let _ = timeout(LISTENER_CHECK_INTERVAL, ended).await;
         } else {
-            MANAGER_CHECK_INTERVAL
-        })
-        .await;
+            sleep(MANAGER_CHECK_INTERVAL).await;
+        }
     }
 }
 

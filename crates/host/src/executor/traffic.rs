@@ -10,6 +10,7 @@ use aegis_updates_host_database::adapter::{self, RejoinEvidence};
 use aegis_updates_host_managers::active_clients;
 use aegis_updates_host_os::process::idle::{idle_clients, recent_senders, running_requests};
 use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
@@ -19,7 +20,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
 use super::{Executor, handover};
-use crate::protection::sources::is_local;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);

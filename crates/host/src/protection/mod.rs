@@ -73,8 +73,7 @@ use self::secrets::stop_unit::StopUnit;
 use self::session::Session;
 use self::settings::StartSettings;
 pub use self::site::Site;
-use self::standby::Standby;
-pub use self::standby::sources;
+pub use self::standby::{Standby, sources};
 use self::state_file::StateFile;
 pub use crate::helper::listener::fence_marker;
 
@@ -212,9 +211,12 @@ impl Protector {
                     Box::pin(secrets::names::record_lost(&self.site)).await;
                 }
                 let mut outcome = DataOutcome::from_findings(&findings);
-                let is_skipped = findings
-                    .iter()
-                    .any(|it| matches!(it, Finding::NotCompared(_) | Finding::UnsavedExit));
+                let is_skipped = findings.iter().any(|it| {
+                    matches!(
+                        it,
+                        Finding::NotCompared(_) | Finding::UnsavedExit | Finding::InMemory
+                    )
+                });
                 if has_started && !is_skipped && session.state.records.last_reading().is_some() {
                     outcome.notes.push(CHECKED.to_owned());
                 }

@@ -11,6 +11,7 @@ use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::process::tcp::{self, StateFlags};
 use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::data::reading::Items;
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::replication::RowGaps;
@@ -20,7 +21,6 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::listener_start::POLL_INTERVAL;
 use super::site::Site;
-use super::standby::sources::is_local;
 use super::state::State;
 use crate::helper::listener::Settings;
 

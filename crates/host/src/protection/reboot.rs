@@ -1,8 +1,8 @@
 //! Exports the secrets of a node that an operator has drained, and names what a reboot still loses.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::data::unknown::Unknown;
@@ -16,7 +16,6 @@ use super::Protector;
 use super::peers::{replicates, resolve_one};
 use super::session::Session;
 use super::site::Site;
-use super::standby::sources::route_source;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -69,13 +68,7 @@ async fn export(protector: &Protector) -> Result<EffectOutput, Unknown> {
 async fn nodes_on_this_host(site: &Site) -> Vec<String> {
     let lookups = site.link.peers().into_iter().map(|peer| async move {
         let address = timeout(RESOLVE_TIMEOUT, resolve_one(&peer.address)).await;
-        is_local(address.ok()?.ok()?).then_some(peer.name)
+        is_local(address.ok()?.ok()?.ip()).then_some(peer.name)
     });
     join_all(lookups).await.into_iter().flatten().collect()
-}
-
-/// Whether this machine has the address. The route shows that without sending a packet. A bind
-/// does not, because `ip_nonlocal_bind` allows any address.
-fn is_local(address: SocketAddr) -> bool {
-    route_source(address).is_some_and(|source| source.is_loopback() || source == address.ip())
 }

@@ -40,7 +40,7 @@ use tokio::time::Instant;
 use super::Protector;
 use super::rehearsal::Observations;
 use super::runs::run_of;
-use super::secrets::vault_written_in;
+use super::secrets::memory_in;
 use super::site::Site;
 use super::state_file::StateGuard;
 use crate::helper::Job;
@@ -161,15 +161,18 @@ impl DataHost for Session<'_> {
 
     async fn memory(&mut self) -> Result<MemoryState, Unknown> {
         let run = self.run();
-        let written_unix_ms = match self.state.location().map(|it| vault_written_in(&it.path)) {
-            None => None,
-            Some(Ok(written)) => written,
-            // The daemon's sandbox hides the directory.
-            Some(Err(_)) => self.survey().await?.and_then(|it| it.vault_written_unix_ms),
+        let Some(location) = self.state.location() else {
+            return Ok(MemoryState::without_files(run));
         };
+        if let Ok(memory) = memory_in(&location.path, run) {
+            return Ok(memory);
+        }
+        // The daemon's sandbox hides the directory.
+        let survey = self.survey().await?.unwrap_or_default();
         Ok(MemoryState {
             run,
-            written_unix_ms,
+            written_unix_ms: survey.vault_written_unix_ms,
+            emptied_unix_ms: survey.vault_emptied_unix_ms,
         })
     }
 

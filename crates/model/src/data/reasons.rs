@@ -14,6 +14,7 @@ use super::status::LostData;
 use super::unknown::{Unknown, WrongState};
 use crate::base::duration::format_duration;
 use crate::base::text::format_names;
+use crate::forecast::UNCOUNTED_POINTS;
 
 /// Measured times are rounded up to this, so that similar nodes report the same finding.
 const TIMING_STEP_MS: u64 = 5_000;
@@ -204,6 +205,9 @@ pub enum Finding {
     CountedInTrials(Unknown),
     #[error("not checked after the restart, because {0}")]
     NotCompared(Unknown),
+    /// What cannot be counted is not empty (R26).
+    #[error("not fully checked: {UNCOUNTED_POINTS}")]
+    InMemory,
     /// The count fell, and clients or expiry explain it. If the records were unsaved instead, this
     /// names the tables or collections of a `Lost`.
     #[error("{}", describe_fewer_records(.0))]

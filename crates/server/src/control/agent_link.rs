@@ -17,7 +17,7 @@ use aegis_updates_host::executor::peer_fetch;
 use aegis_updates_host_database::adapter::Peer;
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::fleet::handover::HandoverFacts;
 use aegis_updates_model::fleet::intent::Permit;
@@ -89,11 +89,6 @@ impl ClusterLink for AgentLink {
     fn active_plan(&self) -> Option<ActivePlan> {
         let state = self.member_service.replica().state();
         ActivePlan::of(state.active_plan_of(&self.node)?, &self.node)
-    }
-
-    fn plan_end(&self, plan: PlanId) -> Option<u64> {
-        let state = self.member_service.replica().state();
-        state.plans.get(&plan)?.ended_wall_ms
     }
 
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {

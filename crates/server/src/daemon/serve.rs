@@ -175,6 +175,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         member_service: control.member_service.clone(),
         node: config.node.name.clone(),
     });
+    let standby = std::sync::OnceLock::new();
     let agent = worker::Worker {
         config: &config,
         config_path: path,
@@ -184,6 +185,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         readiness: readiness_switch,
         ledger,
         initial_ledger,
+        standby: &standby,
     };
     let outcome = tokio::select! {
         reason = fatal_errors.recv() => Err(Error::Fatal(reason.unwrap_or_default())),
@@ -191,6 +193,16 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         result = complete_bootstrap(&config, &control.replica, &mut identity) => result,
         () = shutdown_signal() => Ok(()),
     };
+    if let Some(standby) = standby.get()
+        && !matches!(
+            timeout(SHUTDOWN_TIMEOUT, standby.finish_before_exit()).await,
+            Ok(Ok(()))
+        )
+    {
+        tracing::warn!(
+            "cannot record the end of the plan, so a reboot may be reported as a possible loss"
+        );
+    }
     if outcome.is_err() {
         super::disk_monitor::report_before_exit(&control.replica, &dirs).await;
     }

@@ -4,7 +4,7 @@
 //! process manager, and runs the agent's driver loop.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_host::agent::driver::Driver;
@@ -12,6 +12,7 @@ use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::ReadinessSwitch;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::executor::{Executor, HookRunner};
+use aegis_updates_host::protection::Standby;
 use aegis_updates_host_database::adapter::Adapter;
 use aegis_updates_host_managers as managers;
 use aegis_updates_host_os::process::lock::ExecutorLock;
@@ -44,6 +45,8 @@ pub(crate) struct Worker<'a> {
     pub ledger: LedgerFile,
     /// The agent's recorded progress, as loaded from `ledger`.
     pub initial_ledger: Ledger,
+    /// Set once the agent runs, for the daemon's last step before it exits.
+    pub standby: &'a OnceLock<Arc<Standby>>,
 }
 
 impl Worker<'_> {
@@ -81,6 +84,7 @@ impl Worker<'_> {
             link.clone(),
             self.readiness.clone(),
         );
+        self.standby.get_or_init(|| protector.standby.clone());
         let effects = Executor::new(self.ledger, self.adapter, process, link, paths, lock);
         let path = self.config_path.to_owned();
         // Reloads the checks and hooks from the configuration file on each call.

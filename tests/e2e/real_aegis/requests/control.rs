@@ -1,8 +1,11 @@
 //! The requests that do not count data: peers, the vault, the shield, backups and the login.
 
+use std::collections::BTreeSet;
 use std::fs;
+use std::process::Command;
 
 use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_database::adapter::aegis::vault::Secrets;
 use aegis_updates_host_database::adapter::{Adapter, Peer};
 use aegis_updates_model::data::carry::SETTINGS;
 use aegis_updates_model::data::unknown::Unknown;
@@ -100,7 +103,7 @@ pub async fn secrets_and_shield_are_carried(node: &mut Node) {
     node.restart().await;
     assert_eq!(node.aegis().forgotten(false).await, [""; 0]);
     node.aegis()
-        .import_secrets(&secrets, || false)
+        .import_secrets(&secrets, &mut Default::default(), || false)
         .await
         .unwrap();
     node.aegis().import_shield(shield, unix_ms()).await.unwrap();
@@ -121,11 +124,39 @@ pub async fn secrets_and_shield_are_carried(node: &mut Node) {
     node.post("vault/seal", Value::Null).await;
     let refusal = node
         .aegis()
-        .import_secrets(&secrets, || false)
+        .import_secrets(&secrets, &mut Default::default(), || false)
         .await
         .map(drop)
         .unwrap_err();
     assert_eq!(refusal.to_string(), "the vault is sealed");
+}
+
+pub async fn secret_that_is_deleted_during_the_import_stays_deleted(node: &mut Node) {
+    node.restart().await;
+    let secrets = Secrets(
+        ["a", "b", "c"]
+            .map(|it| (it.to_owned(), "value".to_owned()))
+            .into(),
+    );
+    let url = format!("http://{}/api/v1/vault/secrets/a", node.port.address());
+    // The import asks about the fence between its requests. The client revokes `a` as soon as it exists.
+    let is_fenced = || {
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "-X", "DELETE", &url]).output().unwrap();
+        false
+    };
+    let mut written = BTreeSet::new();
+    let aegis = node.aegis();
+    aegis
+        .import_secrets(&secrets, &mut written, is_fenced)
+        .await
+        .unwrap();
+    aegis
+        .import_secrets(&secrets, &mut written, || false)
+        .await
+        .unwrap();
+    let held = BTreeSet::from_iter(aegis.list_secrets().await.unwrap());
+    assert_eq!(Vec::from_iter(held), ["b", "c"]);
 }
 
 pub async fn backup_is_encrypted_if_the_server_has_a_key(node: &mut Node) {

@@ -40,6 +40,8 @@ async fn send_every_request(version: &'static str) {
     series::unregistered_and_ageing_metrics_are_counted(node).await;
     series::recompressed_blocks_are_unread_by_the_old_version(node).await;
     series::points_are_unsaved_only_if_saves_fail(node).await;
+    series::unregistered_metric_is_found_without_files(node).await;
+    control::secret_that_is_deleted_during_the_import_stays_deleted(node).await;
     control::backup_is_encrypted_if_the_server_has_a_key(node).await;
     control::login_is_repeated_and_follows_its_file(node).await;
 

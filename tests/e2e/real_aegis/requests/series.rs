@@ -14,6 +14,25 @@ async fn write(node: &Node, metric: &str, age_hours: u64) {
     node.post("timeseries/write", point).await;
 }
 
+pub async fn unregistered_metric_is_found_without_files(node: &Node) {
+    write(node, "recent", 0).await;
+    node.post("timeseries/query", json!({ "metric": "unused" }))
+        .await;
+    let reading = node.count_without_files().await;
+    assert_eq!(reading.count(MODEL, "recent"), Some(1));
+    assert!(!reading.items(MODEL).unwrap().contains_key("unused"));
+
+    // These push its name out of the log of activities.
+    for _ in 0..1000 {
+        node.post("timeseries/query", json!({ "metric": "unused" }))
+            .await;
+    }
+    assert_eq!(
+        node.count_without_files().await.count(MODEL, "recent"),
+        Some(1)
+    );
+}
+
 pub async fn unregistered_and_ageing_metrics_are_counted(node: &mut Node) {
     node.post(
         "timeseries/metrics",

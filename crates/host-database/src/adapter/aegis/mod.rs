@@ -18,10 +18,11 @@ mod values;
 pub mod vault;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, UdpSocket};
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_http_client::TlsTrust;
 use aegis_updates_model::base::limits::DATABASE_BACKUP_MAX;
 use futures_util::future::join_all;
@@ -83,6 +84,7 @@ pub struct Aegis {
     /// The models that the operator has added to the built-in ones.
     inventory: BTreeMap<String, super::http::Counter>,
     own_statements: count::statements::OwnStatements,
+    recent_metrics: count::RecentMetrics,
 }
 
 impl Aegis {
@@ -135,6 +137,7 @@ impl Aegis {
             fence_marker: None,
             inventory: BTreeMap::new(),
             own_statements: Default::default(),
+            recent_metrics: Default::default(),
         })
     }
 
@@ -227,7 +230,7 @@ impl Aegis {
         }
         // The file can survive a reboot, which removes the address.
         let has_ipv6_source =
-            marker.with_extension("v6").exists() && UdpSocket::bind((FENCE_SOURCE_V6, 0)).is_ok();
+            marker.with_extension("v6").exists() && is_local(FENCE_SOURCE_V6.into());
         has_ipv6_source.then_some(FENCE_SOURCE_V6.into())
     }
 

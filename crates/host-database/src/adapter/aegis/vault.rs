@@ -1,7 +1,7 @@
 //! Reads and writes the secrets of an Aegis server. Up to 0.3.0, each start generates a new master
 //! key, which makes the stored secrets unreadable. No error here has a secret's name or value.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -22,6 +22,7 @@ use super::transport::Endpoint;
 pub const VAULT_MODEL: &str = "vault";
 pub const TRANSIT_KEYS: &str = "transit keys";
 const CONCURRENT_READS: usize = 8;
+const SECRETS_FILE: &str = "vault/vault.dat";
 const SECRETS_PATH: &str = "/api/v1/vault/secrets";
 /// `{"secrets":{}}`, with the nonce and the tag of its encryption.
 const EMPTY_VAULT_BYTES: u64 = 42;
@@ -55,7 +56,7 @@ pub fn written_unix_ms<E>(
     inspect: impl Fn(&Path) -> Result<Option<Metadata>, E>,
 ) -> Result<Option<u64>, E> {
     let files = [
-        inspect(Path::new("vault/vault.dat"))?,
+        inspect(Path::new(SECRETS_FILE))?,
         inspect(Path::new("vault/transit.dat"))?,
     ];
     let used = files
@@ -64,10 +65,24 @@ pub fn written_unix_ms<E>(
         .filter(|it| it.len() > EMPTY_VAULT_BYTES);
     // If the disk is full, Aegis acknowledges a write that has only created this file.
     let unfinished = inspect(Path::new("vault/vault.tmp"))?;
-    Ok(used
-        .chain(&unfinished)
-        .map(|it| (it.mtime() * 1000 + it.mtime_nsec() / 1_000_000).cast_unsigned())
-        .max())
+    Ok(used.chain(&unfinished).map(modified_unix_ms).max())
+}
+
+/// Returns when a vault without secrets was stored. A shorter file is torn, and shows nothing.
+pub fn emptied_unix_ms<E>(
+    inspect: impl Fn(&Path) -> Result<Option<Metadata>, E>,
+) -> Result<Option<u64>, E> {
+    let file = inspect(Path::new(SECRETS_FILE))?;
+    let is_empty = |it: &Metadata| it.len() == EMPTY_VAULT_BYTES;
+    let is_unused = written_unix_ms(&inspect)?.is_none();
+    Ok(file
+        .filter(|it| is_unused && is_empty(it))
+        .as_ref()
+        .map(modified_unix_ms))
+}
+
+fn modified_unix_ms(file: &Metadata) -> u64 {
+    (file.mtime() * 1000 + file.mtime_nsec() / 1_000_000).cast_unsigned()
 }
 
 impl Aegis {
@@ -132,22 +147,30 @@ impl Aegis {
         Ok(secrets)
     }
 
-    /// Writes the secrets that the server lacks, and reads them back. Unless it `is_fenced`, a client may
-    /// add any of them meanwhile. Returns those for which the server already has another value.
+    /// Writes the secrets that the server lacks. Unless it `is_fenced`, a client may add or delete any of
+    /// them meanwhile. Returns those for which the server already has another value.
+    ///
+    /// `written` has the names that this process got while clients could reach it, and gains those of this
+    /// attempt. Writing one of them again could undo a client's deletion.
     pub async fn import_secrets(
         &self,
         secrets: &Secrets,
+        written: &mut BTreeSet<String>,
         is_fenced: impl Fn() -> bool,
     ) -> Result<Secrets, Unknown> {
         let status = self.vault_status().await?;
         if status.sealed {
             return Err(Unknown::sealed());
         }
-        let (mut has_only_ours, mut written) = (status.secret_count == 0, Vec::new());
+        let mut has_only_ours = status.secret_count == 0;
         let mut replaced = Secrets::default();
+        let mut fenced_writes = Vec::new();
         let endpoint = self.batch_endpoint();
         // Simultaneous writes would share the vault's temporary file.
         for (name, value) in &secrets.0 {
+            if written.contains(name) {
+                continue;
+            }
             has_only_ours &= is_fenced();
             let current = if has_only_ours {
                 None
@@ -156,17 +179,21 @@ impl Aegis {
             };
             if current.is_none() {
                 self.write_secret(&endpoint, name, value).await?;
-                written.push(name.clone());
+                if is_fenced() {
+                    fenced_writes.push(name.clone());
+                } else {
+                    written.insert(name.clone());
+                }
             } else if current.as_ref() != Some(value) {
                 replaced.0.insert(name.clone(), value.clone());
             }
         }
-        match self.read_each(&written).await?.contains(&None) {
-            true => Err(bad_response(
-                "the vault does not keep an imported secret".to_owned(),
-            )),
-            false => Ok(replaced),
+        // Only behind the fence does a missing secret show that the vault has dropped it.
+        if self.read_each(&fenced_writes).await?.contains(&None) && is_fenced() {
+            let detail = "the vault does not keep an imported secret".to_owned();
+            return Err(bad_response(detail));
         }
+        Ok(replaced)
     }
 
     pub async fn write_secret(

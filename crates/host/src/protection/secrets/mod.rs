@@ -18,6 +18,7 @@ pub mod stop_export;
 pub mod stop_unit;
 pub(crate) mod volatile;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -26,7 +27,9 @@ use aegis_updates_host_database::adapter::aegis::vault;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
-use aegis_updates_model::data::carry::{AWAITS_UNSEALING, Export, ExportMode, Exported};
+use aegis_updates_model::data::carry::{
+    AWAITS_UNSEALING, Export, ExportMode, Exported, MemoryState, Run,
+};
 use aegis_updates_model::data::unknown::Unknown;
 
 pub(super) use self::carried::Carried;
@@ -48,6 +51,14 @@ pub struct Secrets {
     stop_unit: Option<StopUnit>,
     /// Why the last import failed, unless it was only interrupted.
     last_refusal: Mutex<Option<Unknown>>,
+    unfinished_import: tokio::sync::Mutex<UnfinishedImport>,
+}
+
+/// The secrets that a process has got from attempts that were interrupted.
+#[derive(Default)]
+struct UnfinishedImport {
+    process: Option<ProcessIdentity>,
+    written: BTreeSet<String>,
 }
 
 impl Secrets {
@@ -61,6 +72,7 @@ impl Secrets {
             state_file,
             stop_unit,
             last_refusal: Mutex::default(),
+            unfinished_import: tokio::sync::Mutex::default(),
         }
     }
 
@@ -114,7 +126,13 @@ impl Secrets {
             let control = self.site.control();
             let fence = control.fence();
             let is_fenced = || fence.is_some() && control.fence() == fence;
-            imported = match aegis.import_secrets(&carried.secrets, is_fenced).await {
+            let mut progress = self.unfinished_import.lock().await;
+            if progress.process != state.running() {
+                progress.process = state.running();
+                progress.written.clear();
+            }
+            let import = aegis.import_secrets(&carried.secrets, &mut progress.written, is_fenced);
+            imported = match import.await {
                 Ok(replaced) if state.records.carry().is_from_stop() => {
                     keep_replaced(&self.site.helper, [&carried.replaced, &replaced]).await
                 }
@@ -166,8 +184,22 @@ impl Secrets {
             Some(why) => Some(format!(
                 "the secrets from before a restart cannot be imported: {why}"
             )),
-            None => replaced_problem(&self.site.helper),
+            None => self
+                .describe_due_import()
+                .or_else(|| replaced_problem(&self.site.helper)),
         }
+    }
+
+    /// Describes an import that clients do not wait for, because no plan has restarted the database.
+    fn describe_due_import(&self) -> Option<String> {
+        let state = self.state_file.published()?;
+        let carry = state.records.carry_between_restarts()?;
+        let is_due = carry.is_import_due() && carry.export().secrets > 0;
+        is_due.then(|| {
+            "the daemon is importing the secrets from before a restart. Until it has finished, clients get \
+             404 for some of them"
+                .to_owned()
+        })
     }
 
     pub fn awaits_unsealing(&self) -> bool {
@@ -224,6 +256,16 @@ pub async fn unimported_export(helper: &Helper) -> Option<PathBuf> {
     (!is_imported).then_some(path)
 }
 
-pub(super) fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
+fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
     vault::written_unix_ms(inspector(data_dir)?)
+}
+
+/// Describes the vault of a database with this data directory. Fails if the daemon's sandbox hides it.
+pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryState> {
+    let inspect = inspector(data_dir)?;
+    Ok(MemoryState {
+        run,
+        written_unix_ms: vault::written_unix_ms(&inspect)?,
+        emptied_unix_ms: vault::emptied_unix_ms(&inspect)?,
+    })
 }

@@ -23,7 +23,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::carried::{self, Carried, read_vault};
 use super::stop_unit::Owners;
-use super::{vault_written_in, volatile};
+use super::{memory_in, volatile};
 use crate::helper::file_jobs::Location;
 use crate::protection::catalog::Catalog;
 use crate::protection::launcher::Helper;
@@ -144,13 +144,10 @@ async fn export(
     let directory = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory)
         .map(|it| it.path);
     let has_exited = || Unknown::failed("the database exited during the export");
-    let memory = MemoryState {
-        run: Some(run_of(process).ok_or_else(has_exited)?),
-        // Without this time, the daemon reports that the export may be incomplete.
-        written_unix_ms: directory
-            .as_deref()
-            .and_then(|it| vault_written_in(it).ok()?),
-    };
+    let run = Some(run_of(process).ok_or_else(has_exited)?);
+    let memory = directory.as_deref().and_then(|it| memory_in(it, run).ok());
+    // Without the vault's time, the daemon reports that the export may be incomplete.
+    let memory = memory.unwrap_or(MemoryState::without_files(run));
     carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
     let mode = carry.export_mode();
     let vault: (Secrets, _) = match aegis.keeps_secrets(launch, directory.as_deref()).await {

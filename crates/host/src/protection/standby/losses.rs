@@ -7,7 +7,7 @@
 //! | The daemon was paused while no listener ran | The same | The next pass |
 //! | The listener has finished a replay | The notes and losses of its report are added | `collect_report`, if there is a loss |
 //! | New notes only describe an outage, and no node replicates | They are withdrawn | Nothing: they were not saved yet |
-//! | An outage came after the plan, or every peer shared it | `reboots` withdraws its note and loss | The same pass |
+//! | Every peer shared an outage | `reboots` withdraws its note and loss | The same pass |
 //! | A loss has reached the ledger | It is removed | `confirm_losses_reported` |
 //!
 //! Each pass of `watch_replication` saves whatever is still unsaved.

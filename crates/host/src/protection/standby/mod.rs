@@ -257,7 +257,8 @@ impl Standby {
             self.site.link.applied().is_some(),
         );
         record.observe_until_over(is_known && plan.is_none()).await;
-        let is_under_review = Box::pin(record.review_outage()).await;
+        Box::pin(record.review_outage()).await;
+        let is_under_review = record.is_outage_under_review();
         let maintained = record.maintain(plan).await;
         let saved = record.save().await;
         let may_report = is_known && plan.is_none_or(|plan| !plan.defers_reports);
@@ -266,6 +267,17 @@ impl Standby {
             return Ok(record.unreported.clone());
         }
         maintained.and(saved).map(|()| Vec::new())
+    }
+
+    /// Takes the last sample if the plan has just ended. A daemon that stops without it could not tell
+    /// the reboot that follows from one during the plan.
+    pub async fn finish_before_exit(&self) -> Result<(), Unknown> {
+        let mut record = self.lock_record().await?;
+        let link = &self.site.link;
+        if link.applied().is_some() && link.active_plan().is_none() {
+            record.observe_until_over(true).await;
+        }
+        record.save().await
     }
 
     /// Watches a replicating node before its rehearsal, which may come late or never.
@@ -352,13 +364,15 @@ impl RecordGuard<'_> {
 
     /// Takes a sample, up to and including the first one after the plan and the replay have ended. The
     /// listener then exits, and a later sample would report an operator's restart as the plan's loss.
+    ///
+    /// The host reads the plan's end from its log before that sample, so no clocks are compared (R26).
     async fn observe_until_over(&mut self, has_plan_ended: bool) {
-        let is_over = self.coverage.is_some() && has_plan_ended && self.is_idle();
-        let has_last_sample = is_over && self.cache.was_over;
-        self.cache.was_over = is_over;
-        if !has_last_sample {
-            self.observe().await;
+        if self.has_last_sample {
+            return;
         }
+        let is_over = self.coverage.is_some() && has_plan_ended && self.is_idle();
+        self.observe().await;
+        self.has_last_sample = is_over;
     }
 
     /// Whether the listener is neither held nor has writes to deliver.

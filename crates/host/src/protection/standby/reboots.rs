@@ -1,15 +1,15 @@
-//! Withdraws the possible loss of an outage that turns out to be no gap in a plan's protection.
+//! Withdraws the possible loss of an outage in which every peer was down too.
 //! `data::outage` in the `node` crate decides.
 
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
-use aegis_updates_node::data::outage::{Outage, SharedReboot};
+use aegis_updates_node::data::outage::SharedReboot;
 use aegis_updates_node::data::replication::Note;
 
 use super::record::RecordGuard;
-use super::sources::is_local;
 use crate::protection::peers::resolve_one;
 use crate::protection::runs::run_of;
 
@@ -36,39 +36,36 @@ async fn server_started_unix_ms(port: u16) -> Option<Option<u64>> {
 }
 
 impl RecordGuard<'_> {
-    /// Returns whether the outage may yet be withdrawn, so that its report should wait.
-    pub(super) async fn review_outage(&mut self) -> bool {
-        let Some((plan, outage)) = self.outage else {
-            return false;
+    /// Whether the outage may yet be withdrawn, so that its report should wait.
+    pub(super) fn is_outage_under_review(&self) -> bool {
+        let is_settling = |(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS;
+        self.outage.is_some() && self.last_reboot().is_some_and(is_settling)
+    }
+
+    /// Withdraws the outage once it has ended, if every peer was down during it.
+    pub(super) async fn review_outage(&mut self) {
+        let Some((_, outage)) = self.outage else {
+            return;
         };
-        let plan_end = self.site.link.plan_end(plan);
-        if !plan_end.is_some_and(|it| outage.is_after(it)) && !self.was_shared(outage).await {
-            let reboot = self.last_reboot();
-            return reboot.is_some_and(|(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS);
+        let Some((reboot, is_over)) = self.shared_reboot().await else {
+            return;
+        };
+        // The plan may restart the peers later, which must not change the verdict.
+        self.cache.was_peer_alone |= !outage.is_shared_with_peers(reboot);
+        if !is_over || self.cache.was_peer_alone {
+            return;
         }
-        tracing::info!("the outage came after the plan, or while every peer was down too");
+        tracing::info!("every peer was down during the outage too");
         let (note, loss) = (Note::Down.to_string(), Note::Down.loss(false));
         self.notes.retain(|it| *it != note);
         self.unreported.retain(|it| Some(it) != loss.as_ref());
         self.outage = None;
-        false
     }
 
     /// Returns the times of an earlier daemon's last sample, and of a boot since then.
     fn last_reboot(&self) -> Option<(u64, u64)> {
         let times = self.cache.earlier_sample_unix_ms.zip(booted_unix_ms());
         times.filter(|(sampled, booted)| sampled < booted)
-    }
-
-    /// Whether the outage has ended, and every peer was down during it.
-    async fn was_shared(&mut self, outage: Outage) -> bool {
-        let Some((reboot, is_over)) = self.shared_reboot().await else {
-            return false;
-        };
-        let is_shared = outage.is_shared_with_peers(reboot);
-        // The plan may restart the peers later, which must not change the verdict.
-        self.cache.was_peer_alone |= !is_shared;
-        is_over && !self.cache.was_peer_alone
     }
 
     /// Returns `None` unless every peer is on this host. Also returns whether the database listens.

@@ -53,6 +53,9 @@ pub struct Record {
     /// The last plan that was active during this watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) plan: Option<PlanId>,
+    /// A sample was taken after that plan had ended, so no later outage is a gap in it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_last_sample: bool,
     /// The first outage behind an unreported loss, and its plan, as long as nothing else has caused one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) outage: Option<(PlanId, Outage)>,
@@ -73,8 +76,6 @@ pub struct Cache {
     pub(super) earlier_sample_unix_ms: Option<u64>,
     /// After a reboot, a peer may have served while the database was down.
     pub(super) was_peer_alone: bool,
-    /// The last pass found that the plan had ended, and that every stored write was delivered.
-    pub(super) was_over: bool,
     /// The listener's report as it was last added to the record, until that report is cleared.
     ///
     /// It is not stored, because after a crash a stale value would hide the next report's losses. A daemon
@@ -102,6 +103,7 @@ impl Standby {
             && cache.record.coverage.is_some()
         {
             cache.record.accepts_loss = plan.accepts_loss;
+            cache.record.has_last_sample &= cache.record.plan == Some(plan.id);
             cache.record.plan = Some(plan.id);
         }
         Ok(RecordGuard {

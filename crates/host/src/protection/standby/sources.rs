@@ -6,12 +6,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::tcp::{self, StateFlags};
 use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::system::address::{is_local, route_source};
 use aegis_updates_model::base::ids::PlanId;
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -64,21 +65,6 @@ async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
         .read_to_end(&mut Vec::new())
         .await?;
     Ok(source)
-}
-
-/// Returns the source that the kernel would choose. Connecting a UDP socket sends nothing.
-pub(in crate::protection) fn route_source(target: SocketAddr) -> Option<IpAddr> {
-    let any: IpAddr = match target {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(target).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
-
-pub fn is_local(address: IpAddr) -> bool {
-    UdpSocket::bind((address, 0)).is_ok()
 }
 
 /// A peer whose name does not resolve may have been removed, and must not block the others.
@@ -194,6 +180,8 @@ pub(super) async fn measure(
 
 #[cfg(test)]
 mod tests {
+    use std::net::Ipv4Addr;
+
     use tokio::net::TcpSocket;
 
     use super::*;

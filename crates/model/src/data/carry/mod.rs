@@ -53,6 +53,8 @@ pub struct MemoryState {
     pub run: Option<Run>,
     /// When any process last changed its secrets. `None` if it had none afterwards.
     pub written_unix_ms: Option<u64>,
+    /// When a process stored a vault without secrets. `None` if the file has some, is missing or is torn.
+    pub emptied_unix_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,9 +93,24 @@ pub struct Exported {
 }
 
 impl MemoryState {
+    pub const fn without_files(run: Option<Run>) -> Self {
+        Self {
+            run,
+            written_unix_ms: None,
+            emptied_unix_ms: None,
+        }
+    }
+
     fn written_since_start_of(&self, run: Run) -> Option<u64> {
         self.written_unix_ms
             .filter(|at_ms| *at_ms >= run.started_unix_ms)
+    }
+
+    /// Whether a process that ran before the current one has deleted its last secret since this time.
+    fn was_emptied_since(&self, unix_ms: u64) -> bool {
+        let next_start_ms = self.run.map_or(u64::MAX, |it| it.started_unix_ms);
+        let period = unix_ms..next_start_ms;
+        self.emptied_unix_ms.is_some_and(|it| period.contains(&it))
     }
 
     /// Whether the running process has stored secrets.

@@ -16,6 +16,7 @@ fn memory(start_ms: u64, written_unix_ms: Option<u64>) -> MemoryState {
     MemoryState {
         run: Some(run),
         written_unix_ms,
+        emptied_unix_ms: None,
     }
 }
 
@@ -51,6 +52,28 @@ fn export_at_a_stop_is_in_doubt_only_with_a_sign_of_a_later_change() {
             is_in_doubt,
             "{activity:?} {at_export:?} {afterwards:?}"
         );
+    }
+}
+
+#[test]
+fn secrets_that_the_host_saw_are_in_doubt_unless_their_holder_deleted_them() {
+    // The host saw the vault at 10, and the next process starts at 20.
+    for (written, emptied, is_in_doubt) in [
+        (Some(10), None, true),
+        (Some(25), None, true),
+        (None, None, true),
+        (None, Some(5), true),
+        (None, Some(25), true),
+        (None, Some(15), false),
+    ] {
+        let mut carry = Carry::default();
+        carry.follow(memory(1, Some(10)), None);
+        let afterwards = MemoryState {
+            emptied_unix_ms: emptied,
+            ..memory(20, written)
+        };
+        carry.note_exit(afterwards, None);
+        assert_eq!(carry.is_in_doubt(), is_in_doubt, "{written:?} {emptied:?}");
     }
 }
 
@@ -92,6 +115,7 @@ fn same_process_id_after_a_reboot_needs_the_import() {
             boot: boot.map(|it| Digest::of(it.as_bytes())),
         }),
         written_unix_ms: Some(1),
+        emptied_unix_ms: None,
     };
     for (boot, is_due) in [(Some("last"), true), (Some("this"), false), (None, false)] {
         let mut carry = Carry::default();

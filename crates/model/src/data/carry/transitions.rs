@@ -115,11 +115,12 @@ impl Carry {
                     !self.is_export_current(memory) && !is_unbroken(holder.fence.as_ref(), fence)
                 }
             }
-        } else if memory.is_in_use() {
-            // The next process has already replaced the evidence.
-            holder.written_unix_ms.is_some()
+        } else if let Some(seen_unix_ms) = holder.written_unix_ms {
+            // The host saw secrets. A crash can empty the file, and the next process can replace it, so
+            // only the holder's own deletion outweighs that record (R26).
+            !memory.was_emptied_since(seen_unix_ms)
         } else {
-            memory.written_since_start_of(holder.run).is_some()
+            !memory.is_in_use() && memory.written_since_start_of(holder.run).is_some()
         }
     }
 

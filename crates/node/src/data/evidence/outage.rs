@@ -1,5 +1,5 @@
 //! Decides whether an outage that `replication::Watch` has found is no gap in a plan's protection
-//! (R22). Such an outage raises no alarm.
+//! (R22). Such an outage raises no alarm. All times are from the host's own clock (R26).
 
 use serde::{Deserialize, Serialize};
 
@@ -33,11 +33,6 @@ impl Outage {
     pub fn found(now_unix_ms: u64, last_sample_unix_ms: u64) -> Self {
         let due_unix_ms = now_unix_ms.min(last_sample_unix_ms + SAMPLE_GAP_MS);
         Self { due_unix_ms }
-    }
-
-    /// Whether the node was watched, and running, up to the end of the plan.
-    pub fn is_after(self, plan_ended_unix_ms: u64) -> bool {
-        plan_ended_unix_ms <= self.due_unix_ms
     }
 
     /// Whether it began with the shutdown, and ended before a peer could accept a write.

@@ -112,6 +112,9 @@ impl<H: DataHost> Step<'_, H> {
                 verdict.findings.push(Finding::Lost(lost));
             }
         }
+        if self.host.layout().storage == Storage::Memory {
+            verdict.findings.push(Finding::InMemory);
+        }
         self.retain_lost_data(&restart, &verdict.findings);
         self.add_crash_findings(&restart, reading.as_ref(), &mut verdict.findings);
         let findings = self

@@ -9,8 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host::protection::sources::is_local;
 use aegis_updates_host::shared_binary::WARNING_START;
+use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::text::format_names;

@@ -20,7 +20,7 @@ mod profile;
 mod selection;
 mod shared_binary;
 
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -34,6 +34,7 @@ use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::system::address::route_source;
 use anyhow::{anyhow, bail};
 use toml::{Table, Value};
 
@@ -379,7 +380,7 @@ fn generate(
             set_string(
                 &mut database_table,
                 "address_advertised",
-                url(&ip.to_string()),
+                url(&url_host(ip)),
             );
         }
     }
@@ -592,29 +593,45 @@ fn set_string(table: &mut Table, key: &str, value: impl std::fmt::Display) {
 }
 
 /// Returns the local address that routes to the database's peers, or else to the internet. Peers
-/// come first, because database hosts often have no default route. Connecting a UDP socket sends no
-/// packet.
+/// come first, because database hosts often have no default route.
 fn outbound_address(launch: &Launch) -> Option<IpAddr> {
-    let peers = CommandLine::of(launch).peers;
-    // The fallback is in TEST-NET-1, which is reserved and never assigned to a host.
-    let mut destinations = peers.iter().map(String::as_str).chain(["192.0.2.1:9"]);
-    destinations.find_map(|destination| {
-        let destination = destination.to_socket_addrs().ok()?.next()?;
-        let wildcard = if destination.is_ipv4() {
-            "0.0.0.0:0"
-        } else {
-            "[::]:0"
-        };
-        let socket = UdpSocket::bind(wildcard).ok()?;
-        socket.connect(destination).ok()?;
-        let ip = socket.local_addr().ok()?.ip();
-        (!ip.is_loopback()).then_some(ip)
-    })
+    let arguments = CommandLine::of(launch);
+    let resolved = arguments.peers.iter().map(|it| it.to_socket_addrs());
+    let peers = resolved.flat_map(|it| it.into_iter().flatten());
+    let accepts_ipv6 = arguments.host.is_some_and(|it| it.is_ipv6());
+    let mut sources = in_route_order(peers.collect(), accepts_ipv6)
+        .into_iter()
+        .filter_map(route_source);
+    sources.find(|ip| !ip.is_loopback())
+}
+
+/// Adds the internet to the peers, and puts last what a database on `0.0.0.0` cannot be reached by.
+fn in_route_order(mut peers: Vec<SocketAddr>, accepts_ipv6: bool) -> Vec<SocketAddr> {
+    // This is in TEST-NET-1, which is reserved and never assigned to a host.
+    peers.push(SocketAddr::from(([192, 0, 2, 1], 9)));
+    peers.sort_by_key(|it| it.is_ipv6() && !accepts_ipv6);
+    peers
+}
+
+/// Formats an address as the host of a URL.
+fn url_host(ip: IpAddr) -> String {
+    match ip {
+        IpAddr::V4(ip) => ip.to_string(),
+        IpAddr::V6(ip) => format!("[{ip}]"),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn advertised_address_has_a_family_that_the_database_accepts() {
+        let peers = ["[2001:db8::2]:9090", "198.51.100.2:9090"].map(|it| it.parse().unwrap());
+        let first = |accepts_ipv6| url_host(in_route_order(peers.to_vec(), accepts_ipv6)[0].ip());
+        assert_eq!(first(false), "198.51.100.2");
+        assert_eq!(first(true), "[2001:db8::2]");
+    }
 
     #[test]
     fn argument_parses_all_flag_forms() {

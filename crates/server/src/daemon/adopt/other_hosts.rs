@@ -2,11 +2,12 @@
 //! separate ones could take all nodes down at once. All functions block.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
 use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::address::host_of;
 use anyhow::{anyhow, bail};
 use serde::Deserialize;
@@ -82,11 +83,11 @@ fn joined_peers(database: &RunningDatabase) -> anyhow::Result<Vec<Peer>> {
         )
     })?;
     let configured = CommandLine::of(&database.launch).peers;
-    let is_local = |address: SocketAddr| {
+    let is_neighbor = |address: SocketAddr| {
         let listeners = proc::listening(address.port()).map_or(0, |it| it.sockets);
-        is_own_address(address) && is_local_peer_port(address.port(), listeners, port, &configured)
+        is_local(address.ip()) && is_local_peer_port(address.port(), listeners, port, &configured)
     };
-    peers.retain(|peer| !resolve(&peer.address).any(is_local));
+    peers.retain(|peer| !resolve(&peer.address).any(is_neighbor));
     Ok(peers)
 }
 
@@ -121,7 +122,7 @@ fn is_local_peer_port(port: u16, listeners: usize, own_port: u16, configured: &[
 /// Returns those of `--peers` whose address this host does not have.
 pub(super) fn remote_peers(arguments: &[String]) -> Vec<String> {
     let mut peers = CommandLine::parse(arguments).peers;
-    peers.retain(|peer| !resolve(peer).any(is_own_address));
+    peers.retain(|peer| !resolve(peer).any(|it| is_local(it.ip())));
     peers
 }
 
@@ -130,18 +131,8 @@ fn resolve(peer: &str) -> impl Iterator<Item = SocketAddr> + use<> {
 }
 
 fn foreign_addresses(peer: &str) -> Vec<IpAddr> {
-    let foreign = resolve(peer).filter(|it| !is_own_address(*it));
+    let foreign = resolve(peer).filter(|it| !is_local(it.ip()));
     foreign.map(|it| it.ip()).collect()
-}
-
-/// Reads the route, which sends no packet. A bind proves nothing if `ip_nonlocal_bind` is set.
-fn is_own_address(address: SocketAddr) -> bool {
-    let any = if address.is_ipv4() { "0.0.0.0" } else { "::" };
-    let source = UdpSocket::bind((any, 0)).and_then(|socket| {
-        socket.connect(address)?;
-        socket.local_addr()
-    });
-    source.is_ok_and(|it| it.ip().is_loopback() || it.ip() == address.ip())
 }
 
 #[cfg(test)]

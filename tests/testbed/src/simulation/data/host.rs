@@ -49,6 +49,8 @@ pub struct Data {
     pub started_at: u64,
     /// `None` while the vault's file is empty.
     pub vault_written_at: Option<u64>,
+    /// Set while the file holds a vault without secrets.
+    pub vault_emptied_at: Option<u64>,
     pub listener: Listener,
     pub fence: Option<Fence>,
     pub stalled_until_ms: u64,
@@ -116,6 +118,7 @@ impl Data {
     pub fn touch_vault(&mut self) {
         self.vault_clock += 1;
         self.vault_written_at = (!self.memory[VAULT].is_empty()).then_some(self.vault_clock);
+        self.vault_emptied_at = self.memory[VAULT].is_empty().then_some(self.vault_clock);
     }
 }
 
@@ -329,6 +332,7 @@ impl DataHost for ModelHost<'_> {
         Ok(MemoryState {
             run: self.run(),
             written_unix_ms: self.host.data.vault_written_at,
+            emptied_unix_ms: self.host.data.vault_emptied_at,
         })
     }
 

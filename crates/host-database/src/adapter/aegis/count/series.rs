@@ -1,6 +1,6 @@
 //! Counts and lists the points of time series. A query needs a metric's name and returns only the
 //! last 24 hours, so the names of unregistered metrics and the form of older points come from the
-//! file.
+//! file. Without a file, `recent_metrics` finds some of the names.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -62,7 +62,11 @@ impl Aegis {
             .unwrap_or_default();
         let mut existing = self.registered_metrics().await?;
         existing.extend(stored.points.keys().cloned());
-        let names = Vec::from_iter(existing.union(&context.known.metrics));
+        let mut candidates = context.known.metrics.clone();
+        if survey.is_in_memory {
+            candidates.extend(self.find_recent_metrics().await?);
+        }
+        let names = Vec::from_iter(existing.union(&candidates));
         let mut spans = Vec::new();
         for names in names.chunks(CONCURRENT_QUERIES) {
             spans.extend(
@@ -88,6 +92,10 @@ impl Aegis {
                 || span.newest > survey.saved_unix_ms() / 1000;
             reading.unsaved.extend((saves_fail && is_ahead).then(model));
             items.insert(name.clone(), span.count);
+        }
+        if survey.is_in_memory {
+            self.recent_metrics
+                .remember(items.keys().cloned().collect());
         }
         if stored.is_recompressed && !self.can_recompress().await? {
             let blocks = format!("the compressed blocks of {SERIES_FILE}");

@@ -55,6 +55,11 @@ pub struct Survey {
     read_only: BTreeSet<String>,
     /// When the vault's file was last written, if it holds any secret.
     pub vault_written_unix_ms: Option<u64>,
+    /// When a vault without secrets was stored.
+    pub vault_emptied_unix_ms: Option<u64>,
+    /// The database has no data directory, so there was nothing to survey.
+    #[serde(skip)]
+    pub(super) is_in_memory: bool,
     /// The vault's key is stored, so Aegis itself keeps the secrets across a restart.
     pub has_vault_key: bool,
     /// The entries of the data directory that no model claims.
@@ -71,6 +76,13 @@ enum Json {
 }
 
 impl Survey {
+    pub(super) fn in_memory() -> Self {
+        Self {
+            is_in_memory: true,
+            ..Self::default()
+        }
+    }
+
     /// `model_files` has the paths of each model. Blocking.
     pub fn read(
         data: &DataDir,
@@ -117,6 +129,7 @@ impl Survey {
         survey.read_only = saved.filter(|name| !is_writable(data, name)).collect();
         survey.has_vault_key = data.inspect(Path::new("vault/vault.key"))?.is_some();
         survey.vault_written_unix_ms = vault::written_unix_ms(|path| data.inspect(path))?;
+        survey.vault_emptied_unix_ms = vault::emptied_unix_ms(|path| data.inspect(path))?;
         for (model, paths) in model_files {
             let files = ModelFiles::read(data, paths);
             if is_added(model) {
