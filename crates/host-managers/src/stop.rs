@@ -31,11 +31,11 @@ impl StopSignal {
     }
 }
 
-/// How the daemon stops a database that an external process manager then restarts.
+/// The configured ways to stop a database under an external process manager. `choose_stop` selects one.
 #[derive(Debug, Clone, Default)]
 pub struct StopMethod {
     pub signal: StopSignal,
-    /// Runs instead of the signal, unless it is empty.
+    /// Replaces the signal, unless it is empty. A stop through the process manager uses neither.
     pub command: Vec<String>,
     /// The value of `NODE` for the command.
     pub node: String,

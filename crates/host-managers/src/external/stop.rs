@@ -222,10 +222,10 @@ impl ExternalManager {
     /// See `ProcessManager::forget_overdue_stop`.
     pub(super) async fn remove_overdue_record(&self, stays_down: bool) -> Result<(), Error> {
         let facts = self.stop_facts(&self.known_status().await?, stays_down, Earlier::None);
-        let stays_down = matches!(choose_stop(facts).request, Request::Stop { .. });
+        let stops_service = matches!(choose_stop(facts).request, Request::Stop { .. });
         match self.stop_record.unconfirmed().await {
             Some(_) if self.backend.would_signal_again().await? => Ok(()),
-            Some(kind) if kind == StopKind::new(stays_down) => self.stop_record.remove().await,
+            Some(kind) if kind == StopKind::new(stops_service) => self.stop_record.remove().await,
             _ => self.stop_record.remove_if_overdue().await,
         }
     }

@@ -8,6 +8,9 @@
 //! | An operator drains the node, or the vault changes during that drain | `protection::reboot`, and `CarryStep::RenewExport` | `Secrets::export` |
 //! | systemd is about to stop the database outside a plan | The unit that `stop_unit` creates | `stop_export` |
 //!
+//! Each needs `database.carry_secrets`, a login and an unsealed vault. The last one also needs
+//! `database.export_at_shutdown`, and omits secrets that Aegis keeps in its own files.
+//!
 //! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if one
 //! is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise `monitor` does.
 
@@ -160,7 +163,7 @@ impl Secrets {
     }
 
     pub(super) async fn delete_export(&self) -> Result<(), Unknown> {
-        Carried::default().write(&self.site.helper).await
+        carried::remove(paths(&self.site.helper)).await
     }
 
     /// Continues from the export that a stop by systemd has left, if there is one.

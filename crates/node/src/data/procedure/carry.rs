@@ -223,9 +223,10 @@ pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unkn
     host.store(&records).await
 }
 
-/// Handles an unplanned restart, and deletes the export once the plan has ended.
-/// Does nothing during a planned restart.
-pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<(), Unknown> {
+/// Brings the carry up to date outside a planned restart: notes the holder's exit, imports into its
+/// successor, and then deletes the export unless the caller `needs_export`. `next_carry_step` decides
+/// when that is due.
+pub async fn catch_up(host: &mut impl DataHost, needs_export: bool) -> Result<(), Unknown> {
     let mut step = Step::load(host).await?;
     if step.records.carry_between_restarts().is_none() {
         return Ok(());
@@ -234,7 +235,7 @@ pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<
         Process::Running(binary) => step.import(binary).await,
         Process::Stopped { .. } => step.note_exit().await.map(drop),
     };
-    let is_spent = result.is_ok() && !is_plan_active && !step.records.carry().is_import_due();
+    let is_spent = result.is_ok() && !needs_export && !step.records.carry().is_import_due();
     if is_spent {
         step.records.carry_mut().drop_export()?;
     }
