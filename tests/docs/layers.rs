@@ -58,7 +58,12 @@ fn lower_layers_do_not_import_higher_ones() {
 /// Each layer of `data`, with the names under which `data` exports its modules.
 const DATA_LAYERS: [&[&str]; 4] = [
     &["records"],
-    &["evidence", "data::outage", "data::replication"],
+    &[
+        "evidence",
+        "data::outage",
+        "data::replication",
+        "data::row_gaps",
+    ],
     &["decision", "crate::data::fence"],
     &["procedure", "data::host"],
 ];

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aegis_updates_host_os::storage::files;
-use aegis_updates_model::data::reading::{Items, Reading};
+use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::unknown::Unknown;
 
 use super::Adapter;
@@ -177,15 +177,6 @@ impl Adapter {
         match self {
             Self::Aegis(aegis) => aegis.accepts_replication().await,
             Self::Http(_) => Some(false),
-        }
-    }
-
-    /// Returns the row counts of the replicated tables on the node at `address`, or `None` if they
-    /// cannot be read.
-    pub async fn row_counts(&self, address: &str) -> Option<Items> {
-        match self {
-            Self::Aegis(aegis) => aegis.count_table_rows(address).await.ok(),
-            Self::Http(_) => None,
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use aegis_updates_host_database::adapter::Probe;
 use aegis_updates_host_managers::{Error, INSPECTION_MAX, RunningProcess};
 use aegis_updates_host_os::installation::start_lock;
+use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::run_blocking;
@@ -177,6 +178,15 @@ impl Executor {
         .await
     }
 
+    /// Returns the `--peers` of a running Aegis server.
+    async fn read_peers(&self, probe: &HealthProbe) -> Option<Vec<String>> {
+        self.adapter.as_aegis().ok()?;
+        let pid = probe.process.as_ref()?.pid;
+        let arguments = run_blocking(move || proc::command_line(pid)).await?;
+        // A process that has just exited has no arguments.
+        (!arguments.is_empty()).then(|| CommandLine::parse(&arguments).peers)
+    }
+
     /// Builds the health sample that is sent to the leader every second, from the latest `probe`
     /// and the `ledger`, the host's record of its update progress.
     pub(super) async fn build_sample(
@@ -251,6 +261,7 @@ impl Executor {
                     .protector
                     .as_ref()
                     .map(|it| it.secrets.awaits_unsealing()),
+                peers: self.read_peers(probe).await,
                 is_problem_passing: None,
                 fence_cause: None,
                 // Only one problem is reported, so these are in order of priority.

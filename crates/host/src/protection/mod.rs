@@ -31,6 +31,7 @@ pub(crate) mod peers;
 pub mod preview;
 pub(crate) mod reboot;
 mod rehearsal;
+pub mod rows;
 mod runs;
 pub mod secrets;
 mod session;

@@ -1,4 +1,4 @@
-//! Observes the databases that this node replicates with: their addresses, their row counts, and the
+//! Observes the databases that this node replicates with: their addresses, and the
 //! writes that are still on their way to them.
 
 use std::collections::BTreeSet;
@@ -12,10 +12,8 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::process::tcp::{self, StateFlags};
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::address::is_local;
-use aegis_updates_model::data::reading::Items;
 use aegis_updates_model::data::unknown::Unknown;
-use aegis_updates_node::data::replication::RowGaps;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -28,9 +26,6 @@ use crate::helper::listener::Settings;
 const RETRY_PAUSES: Duration = Duration::from_millis(700);
 /// How long Aegis waits for a peer's response.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a difference in row counts must last. Writes in flight cause shorter ones.
-const GAP_CONFIRMATION: Duration = Duration::from_millis(800);
-const FIRST_COMPARISON_PAUSE: Duration = Duration::from_millis(10);
 /// Keeps a database that hangs from delaying a restart with a request that is not essential.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -118,40 +113,6 @@ pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
         true => !matches!(timeout(QUERY_TIMEOUT, accepts).await, Ok(Some(false))),
         false => accepts.await == Some(true),
     }
-}
-
-/// Returns the lasting differences from the peers' row counts. Compares only until none is left
-/// beyond `known`.
-pub(super) async fn row_gaps(site: &Site, known: &RowGaps) -> RowGaps {
-    let (began, mut pause) = (Instant::now(), FIRST_COMPARISON_PAUSE);
-    let mut gaps = compare_rows(site).await;
-    while !gaps.since(known).is_empty() {
-        sleep(pause.min(GAP_CONFIRMATION.saturating_sub(began.elapsed()))).await;
-        gaps.confirm(&compare_rows(site).await);
-        pause *= 2;
-        if began.elapsed() >= GAP_CONFIRMATION {
-            break;
-        }
-    }
-    gaps
-}
-
-async fn compare_rows(site: &Site) -> RowGaps {
-    let peers = site
-        .link
-        .peers()
-        .into_iter()
-        .map(|peer| async move { Some((peer.name, count_rows(site, &peer.address).await?)) });
-    match tokio::join!(count_rows(site, &site.address), join_all(peers)) {
-        (Some(local), peers) => RowGaps::between(&local, peers.into_iter().flatten()),
-        (None, _) => RowGaps::default(),
-    }
-}
-
-async fn count_rows(site: &Site, address: &str) -> Option<Items> {
-    timeout(QUERY_TIMEOUT, site.adapter.row_counts(address))
-        .await
-        .ok()?
 }
 
 /// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.

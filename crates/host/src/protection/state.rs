@@ -11,7 +11,7 @@ use aegis_updates_model::data::reading::{Count, Reading};
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::unknown::{Unknown, WrongState};
 use aegis_updates_node::data::records::{Origin, Records};
-use aegis_updates_node::data::replication::RowGaps;
+use aegis_updates_node::data::row_gaps::RowGaps;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 

@@ -130,6 +130,8 @@ pub struct Remarks {
     /// Whether PM2's saved list names the node's private copy, while PM2 itself starts the shared file.
     /// The host undoes that within seconds of a plan's end. Null from an older daemon.
     pub has_saved_list_edit: Option<bool>,
+    /// The addresses in the running Aegis server's `--peers`. Null if none is running, and from an older daemon.
+    pub peers: Option<Vec<String>>,
     /// Whether a rehearsal is running now.
     pub rehearsing: bool,
     /// The version of the aegis-updates daemon.

@@ -17,5 +17,5 @@ pub mod procedure;
 pub mod records;
 
 pub use self::decision::{carry_step, fence};
-pub use self::evidence::{outage, replication};
+pub use self::evidence::{outage, replication, row_gaps};
 pub use self::procedure::host;

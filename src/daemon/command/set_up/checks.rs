@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
 use aegis_updates_server::daemon::adopt::GeneratedConfig;
-use aegis_updates_server::daemon::doctor::{check_clock, warnings};
+use aegis_updates_server::daemon::doctor::{check_clock, peer_warnings, warnings};
 
 use crate::daemon::command::doctor::{self, Status};
 use crate::daemon::command::fail;
@@ -64,4 +64,15 @@ pub async fn require_passed(daemons: &[Daemon], mut shown: BTreeSet<String>) -> 
         Exit::Configuration,
         format!("these checks failed:\n{failures}{REPEAT}"),
     ))
+}
+
+/// Warns of nodes that are missing from another node's `--peers`. Only a member can read the others' arguments.
+pub async fn warn_of_peers(daemons: &[Daemon]) {
+    let mut warnings = BTreeSet::new();
+    for daemon in daemons {
+        warnings.extend(peer_warnings(&daemon.config).await);
+    }
+    for warning in warnings {
+        note!("warning: {warning}");
+    }
 }

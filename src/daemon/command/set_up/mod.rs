@@ -101,6 +101,7 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     if !changed {
         note!("no change: already set up");
     }
+    checks::warn_of_peers(&daemons).await;
     require_ready(&summary)?;
     wait_for_exports(&daemons).await?;
 

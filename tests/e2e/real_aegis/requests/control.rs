@@ -5,6 +5,7 @@ use std::fs;
 use std::process::Command;
 
 use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_database::adapter::aegis::count::RowCounter;
 use aegis_updates_host_database::adapter::aegis::vault::Secrets;
 use aegis_updates_host_database::adapter::{Adapter, Peer};
 use aegis_updates_model::data::carry::SETTINGS;
@@ -41,10 +42,16 @@ pub async fn peer_is_seen_and_drained(node: &Node) {
         "CREATE TABLE t (id INT); INSERT INTO t VALUES (1), (2)",
     )
     .await;
-    assert_eq!(
-        local.adapter.row_counts(&peer.address).await.unwrap()["t"],
-        2
-    );
+    node.sql("default", "BEGIN; DELETE FROM t WHERE id = 1; COMMIT")
+        .await;
+    node.sql(
+        "default",
+        "CREATE TABLE u (id INT); INSERT INTO u VALUES (1), (2)",
+    )
+    .await;
+    let counter = RowCounter::new(local.aegis(), &peer.address);
+    let live = counter.count(&counter.list().await.unwrap()).await;
+    assert_eq!((&live["t"], &live["u"]), (&Ok(1), &Ok(2)));
 
     // A heartbeat would undo the mark.
     local.stop().await;

@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use super::FenceControl;
 use crate::helper::listener::Control;
 use crate::protection::listener_start::{START_TIMEOUT, await_listener};
-use crate::protection::peers::{self, await_outgoing_writes};
+use crate::protection::peers::await_outgoing_writes;
+use crate::protection::rows::compare_for_plan;
 use crate::protection::standby::Measurement;
 use crate::protection::state::Coverage;
 use crate::protection::state_file::StateGuard;
@@ -138,7 +139,7 @@ impl FenceControl {
                 seconds: it.elapsed().as_secs() + 1,
             });
             if !listener.peers.is_empty() {
-                gaps = peers::row_gaps(site, row_gaps).await.since(row_gaps);
+                gaps = compare_for_plan(site, row_gaps).await.findings();
             }
         }
         let mut record = self.standby.lock_record().await?;
@@ -151,7 +152,7 @@ impl FenceControl {
             record.collect_report().await?;
             state.persist().await?;
         }
-        record.note(gaps);
+        record.note(gaps.into_iter().map(Note::Rows));
         // A kill can lose this outcome, so the record keeps the losses until `confirm_losses_reported`.
         // The cluster merges the second report, and these losses have no count that it could double.
         let mut lost = record.unreported.clone();

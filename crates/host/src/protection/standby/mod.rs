@@ -45,14 +45,15 @@ use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::unknown::Unknown;
-use aegis_updates_node::data::replication::{ActivePlan, RowGaps};
+use aegis_updates_node::data::replication::ActivePlan;
+use aegis_updates_node::data::row_gaps::RowGaps;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use self::record::{Cache, RecordGuard};
 use self::sources::{Sources, resolve};
 use super::listener_start::{POLL_INTERVAL, START_TIMEOUT, await_listener};
-use super::peers::{self, local_settings, replicates, replication_targets};
+use super::peers::{local_settings, replicates, replication_targets};
 use super::site::Site;
 use super::state::{Coverage, State};
 use super::state_file::{StateFile, StateGuard};
@@ -354,7 +355,9 @@ impl RecordGuard<'_> {
         let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {
             _ if settings.peers.is_empty() => RowGaps::default(),
             Some(earlier) => earlier.row_gaps,
-            None => peers::row_gaps(self.site, &RowGaps::default()).await,
+            None => super::rows::compare_for_plan(self.site, &RowGaps::default())
+                .await
+                .gaps(),
         };
         Coverage {
             listener: settings.clone(),

@@ -29,6 +29,7 @@ pub mod outage;
 mod questions;
 pub mod replication;
 mod restore_cost;
+pub mod row_gaps;
 mod situation;
 mod trials;
 mod unreadable;

@@ -5,15 +5,15 @@
 //! outages that no listener covered. Row counts do not show a missed update, and Aegis never
 //! replicates some writes, so a difference in them is only a `Note`.
 
-use std::collections::BTreeMap;
-
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::data::{CLIENT_WAIT, Items, LossCause, LostData};
+use aegis_updates_model::data::{CLIENT_WAIT, LossCause, LostData};
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::{Progress, Status};
 use aegis_updates_model::plans::spec::Kind;
 use serde::{Deserialize, Serialize};
+
+use super::row_gaps::RowFinding;
 
 /// How long a peer waits for a response. After a longer pause, a write may be missing or repeated.
 pub const PAUSE_MAX_MS: u64 = 5_000;
@@ -24,7 +24,6 @@ const GIVES_UP_MS: u64 = 15_000;
 const SAMPLE_GAP_MAX_MS: u64 = 2_000;
 
 const MAY_MISS: &str = "so replicated writes may be missing";
-const RATE_LIMIT: &str = "Aegis itself drops replicated writes above 100 statements a minute, and never replicates transactions or statements with parameters";
 
 /// What a host needs to know about an active plan that may restart its database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,22 +198,17 @@ pub enum Note {
     ClientsHeld { seconds: u64 },
     #[error("the database did not respond for {}s, {MAY_MISS}", .for_ms / 1000)]
     Hung { for_ms: u64 },
-    #[error("table {table} has {} rows than on {peer}; {RATE_LIMIT}", describe_gap(*.rows))]
-    RowGap {
-        peer: String,
-        table: String,
-        rows: i64,
-    },
+    #[error("{0}")]
+    Rows(RowFinding),
 }
 
 impl Note {
     /// Returns the loss to report for this finding, if any.
     pub fn loss(&self, is_accepted: bool) -> Option<LostData> {
         let (records, cause) = match self {
-            Self::ClientsRefused
-            | Self::ClientsHeld { .. }
-            | Self::Replayed(_)
-            | Self::RowGap { .. } => return None,
+            Self::ClientsRefused | Self::ClientsHeld { .. } | Self::Replayed(_) | Self::Rows(_) => {
+                return None;
+            }
             // A peer sends only statements that it has applied. The listener's acknowledgement ended
             // its retries, and the replay may meet other rows or another binary. Aegis's error is too
             // vague to rule that out.
@@ -239,55 +233,6 @@ impl Note {
 /// would repeat it.
 pub fn pauses_plan(loss: &LostData) -> bool {
     loss.cause == LossCause::StoreFull
-}
-
-fn describe_gap(rows: i64) -> String {
-    let direction = if rows < 0 { "fewer" } else { "more" };
-    format!("{} {direction}", rows.abs())
-}
-
-/// This node's row count minus the peer's, by peer and table, for the tables in which they differ.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowGaps(BTreeMap<String, BTreeMap<String, i64>>);
-
-impl RowGaps {
-    pub fn between(local: &Items, peers: impl IntoIterator<Item = (String, Items)>) -> Self {
-        let gaps_to = |remote: &Items| {
-            let gap = |table: &String| {
-                let rows = |items: &Items| items.get(table).map_or(0, |rows| rows.cast_signed());
-                let gap = rows(local) - rows(remote);
-                (gap != 0).then(|| (table.clone(), gap))
-            };
-            local.keys().chain(remote.keys()).filter_map(gap).collect()
-        };
-        let gaps_by_peer = |(peer, remote): (String, Items)| (peer, gaps_to(&remote));
-        Self(peers.into_iter().map(gaps_by_peer).collect())
-    }
-
-    /// Keeps the gaps that a later comparison also found. The others were writes in flight.
-    pub fn confirm(&mut self, later: &Self) {
-        for (peer, tables) in &mut self.0 {
-            tables.retain(|table, rows| later.has(peer, table, *rows));
-        }
-    }
-
-    /// Describes the gaps that have appeared or changed.
-    pub fn since(&self, before: &Self) -> Vec<Note> {
-        let mut notes = Vec::new();
-        for (peer, tables) in &self.0 {
-            for (table, &rows) in tables {
-                if !before.has(peer, table, rows) {
-                    let (peer, table) = (peer.clone(), table.clone());
-                    notes.push(Note::RowGap { peer, table, rows });
-                }
-            }
-        }
-        notes
-    }
-
-    fn has(&self, peer: &str, table: &str, rows: i64) -> bool {
-        self.0.get(peer).and_then(|tables| tables.get(table)) == Some(&rows)
-    }
 }
 
 #[cfg(test)]
@@ -368,34 +313,6 @@ mod tests {
             let loss = |is_accepted| notes.iter().find_map(|note| note.loss(is_accepted));
             let found = loss(false).map(|it| (it.records, it.cause, pauses_plan(&it)));
             assert_eq!((found, loss(true)), (expected, None), "{report}");
-        }
-    }
-
-    #[test]
-    fn only_new_and_lasting_row_gaps_are_noted() {
-        let table = |rows| Items::from([("t".to_owned(), rows)]);
-        let gaps = |rows| RowGaps::between(&table(rows), [("n2".to_owned(), table(5))]);
-        for (before, first, second, expected) in [
-            (5, 5, 5, ""),
-            (5, 4, 5, ""),
-            (3, 3, 3, ""),
-            (3, 5, 5, ""),
-            (3, 2, 2, "table t has 3 fewer rows than on n2"),
-            (5, 7, 7, "table t has 2 more rows than on n2"),
-        ] {
-            let mut found = gaps(first);
-            found.confirm(&gaps(second));
-            let notes = found.since(&gaps(before));
-            assert_eq!(
-                notes
-                    .iter()
-                    .map(Note::to_string)
-                    .collect::<String>()
-                    .split(';')
-                    .next(),
-                Some(expected)
-            );
-            assert!(notes.iter().all(|note| note.loss(false).is_none()));
         }
     }
 }

@@ -13,7 +13,6 @@ mod ecosystem;
 mod manual_steps;
 mod naming;
 mod node;
-mod one_way_peers;
 mod other_hosts;
 mod ports;
 mod profile;
@@ -85,7 +84,7 @@ pub struct Adoption {
     pub configs: Vec<GeneratedConfig>,
     /// The ports of the databases that `--set-up` does not include.
     pub left_out: Vec<u16>,
-    /// The warnings about one-way peers and unsafe stops on this host. Empty without `--set-up`.
+    /// The warnings about unsafe stops on this host. Empty without `--set-up`.
     pub warnings: Vec<String>,
     /// The hosts of the databases' remote peers. Empty without `--set-up`.
     pub other_hosts: Vec<OtherHost>,
@@ -134,17 +133,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         });
     let mut ports = Ports::of(&installed);
     let names = naming::assign(&databases, options, &installed)?;
-    let mut replicas = Vec::new();
-    if options.set_up {
-        for (database, (name, _)) in databases.iter().zip(&names) {
-            replicas.push(one_way_peers::Replica {
-                name,
-                port: database.port,
-                peers: local_peers(database),
-            });
-        }
-    }
-    let mut warnings = one_way_peers::warnings(&replicas);
+    let mut warnings = Vec::new();
     // If the operator has turned the export off for one node, it stays off for the others.
     let is_allowed = |it: &Config| {
         ![it.database.export_at_shutdown, it.database.carry_secrets].contains(&Some(false))
@@ -211,13 +200,6 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         other_hosts,
         exports_at_shutdown,
     })
-}
-
-fn local_peers(database: &RunningDatabase) -> Vec<String> {
-    let remote = other_hosts::remote_peers(&database.launch.arguments);
-    let mut peers = CommandLine::of(&database.launch).peers;
-    peers.retain(|it| !remote.contains(it));
-    peers
 }
 
 /// Fails unless `--set-up` can tell which hosts the database's cluster has, and they can reach it.

@@ -6,6 +6,7 @@
 mod database;
 mod machine;
 mod member;
+mod replication;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -37,6 +38,7 @@ use self::member::{
     other_nodes, stopped_daemon_findings,
 };
 pub use self::member::{is_daemon_running, is_restarting};
+pub use self::replication::peer_warnings;
 use super::identity::Identity;
 use super::{damage, host, login};
 use crate::config::Config;
@@ -193,6 +195,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
         });
     }
     findings.extend(super::shutdown_export::check(config, path, pid, has_login_failed).await);
+    findings.extend(replication::check(config).await);
     if let Some(problem) = names::describe_lost(&helper).await {
         findings.push(Finding {
             name: "lost secrets".to_owned(),

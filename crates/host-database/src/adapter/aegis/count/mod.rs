@@ -30,6 +30,7 @@ use self::models::{CONSENT, DOCUMENTS, GRAPH, KEYS, Model, ROLES, SERIES, SQL, U
 pub(super) use self::recent_metrics::RecentMetrics;
 pub use self::requests::next_forwarded_for;
 pub(crate) use self::requests::{bad_response, encode_path_segment, with_count_options};
+pub use self::tables::live_rows::RowCounter;
 use super::Aegis;
 use super::survey::Survey;
 use super::vault::VAULT_MODEL;
@@ -202,11 +203,6 @@ impl Aegis {
             }
         }
         Err(Unknown::NotCountable)
-    }
-
-    /// Returns the row counts of the default database on the server at `address`.
-    pub async fn count_table_rows(&self, address: &str) -> Result<Items, Unknown> {
-        self.count_at(address, SQL).await
     }
 
     /// Whether peers can replicate to this server, or `None` if it does not say. They use plain HTTP

@@ -132,7 +132,7 @@ impl Aegis {
         self.stream_from(endpoint, path, body).await
     }
 
-    async fn stream_from(
+    pub(super) async fn stream_from(
         &self,
         endpoint: Endpoint,
         path: &str,
@@ -149,7 +149,9 @@ impl Aegis {
         let response = self
             .send_logged_in(&endpoint, method, path, customize)
             .await?;
-        self.own_statements.record(path, response.status());
+        if endpoint.peer.is_none() {
+            self.own_statements.record(path, response.status());
+        }
         if response.status().is_success() {
             return Ok(response);
         }

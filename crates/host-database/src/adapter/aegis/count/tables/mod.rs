@@ -5,6 +5,7 @@
 //! one, and the next save overwrites the file. `source` decides when that risk can be taken.
 
 mod content;
+pub(super) mod live_rows;
 mod query;
 #[cfg(test)]
 mod tests;

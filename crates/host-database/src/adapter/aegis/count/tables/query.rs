@@ -16,7 +16,7 @@ use crate::adapter::{Aegis, Error, json_stream};
 pub(super) const QUERY_PATH: &str = "/api/v1/query";
 pub(super) const BUILDER_PATH: &str = "/api/v1/query-builder/execute";
 /// A query returns at most this many rows, and does not say that there are more.
-const PAGE_ROWS: u64 = 100_000;
+pub(super) const PAGE_ROWS: u64 = 100_000;
 
 /// The result of listing a table.
 pub(super) enum Rows {

@@ -1,0 +1,206 @@
+//! Reads the tables of this node and its peers until their differences are known to last.
+
+use std::collections::BTreeSet;
+use std::iter::once;
+use std::time::Duration;
+
+use aegis_updates_host_database::adapter::aegis::count::RowCounter;
+use aegis_updates_host_database::adapter::{Aegis, Peer};
+use aegis_updates_model::data::reading::Items;
+use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_node::data::row_gaps::{Comparison, RowGaps, Tables};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::site::Site;
+
+/// How long a difference in row counts must last. Writes in flight cause shorter ones.
+const GAP_CONFIRMATION: Duration = Duration::from_millis(800);
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Depth {
+    /// Sends no query for a table of which every node stores as many rows.
+    Quick,
+    /// Also finds the rows that a transaction has deleted on only one node.
+    Full,
+}
+
+impl Depth {
+    /// Keeps a database that hangs from delaying a restart with a request that is not essential.
+    async fn limit<T>(self, step: impl Future<Output = Result<T, Unknown>>) -> Result<T, Unknown> {
+        let seconds = if self == Self::Quick { 2 } else { 15 };
+        let result = timeout(Duration::from_secs(seconds), step).await;
+        result.map_err(|_| Unknown::NoResponse {
+            detail: format!("the count took over {seconds}s"),
+        })?
+    }
+}
+
+/// Compares every table of the server at `address` with the peers'.
+pub async fn compare_all(aegis: &Aegis, address: &str, peers: &[Peer]) -> Comparison {
+    let nodes = Nodes::new(aegis, address, peers, Depth::Full);
+    nodes.compare(&RowGaps::default()).await
+}
+
+/// Returns the differences beyond `known` for a plan. If there are none, it takes one request per node.
+pub(super) async fn compare_for_plan(site: &Site, known: &RowGaps) -> Comparison {
+    let Ok(aegis) = site.adapter.as_aegis() else {
+        return Comparison::default();
+    };
+    let peers = site.link.peers();
+    let nodes = Nodes::new(aegis, &site.address, &peers, Depth::Quick);
+    nodes.compare(known).await
+}
+
+struct Nodes<'a> {
+    /// This node's, followed by those of `peers`.
+    counters: Vec<RowCounter<'a>>,
+    peers: &'a [Peer],
+    depth: Depth,
+}
+
+impl<'a> Nodes<'a> {
+    fn new(aegis: &'a Aegis, address: &'a str, peers: &'a [Peer], depth: Depth) -> Self {
+        let addresses = once(address).chain(peers.iter().map(|it| it.address.as_str()));
+        Self {
+            counters: addresses.map(|it| RowCounter::new(aegis, it)).collect(),
+            peers,
+            depth,
+        }
+    }
+
+    async fn compare(&self, known: &RowGaps) -> Comparison {
+        let mut comparison = self.read(known, None).await;
+        let began = Instant::now();
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let tables = comparison.tables_to_confirm();
+            if tables.is_empty() || began.elapsed() >= GAP_CONFIRMATION {
+                return comparison;
+            }
+            sleep(pause.min(GAP_CONFIRMATION.saturating_sub(began.elapsed()))).await;
+            comparison.confirm(&self.read(known, Some(&tables)).await);
+            pause *= 3;
+        }
+    }
+
+    /// Reads all tables, or `only` some, on every node at once.
+    async fn read(&self, known: &RowGaps, only: Option<&BTreeSet<String>>) -> Comparison {
+        let lists = self.counters.iter().map(|it| self.depth.limit(it.list()));
+        let lists = join_all(Vec::from_iter(lists)).await;
+        let is_wanted = |table: &String, rows: &u64| match only {
+            Some(only) => only.contains(table),
+            None if self.depth == Depth::Full => true,
+            None => lists.iter().flatten().any(|it| it.get(table) != Some(rows)),
+        };
+        let mut counts = Vec::new();
+        for (counter, list) in self.counters.iter().zip(&lists) {
+            let mut list = list.clone();
+            if let Ok(list) = &mut list {
+                list.retain(|table, rows| is_wanted(table, rows));
+            }
+            counts.push(self.depth.limit(count(counter, list)));
+        }
+        let mut counts = join_all(counts).await;
+        let local = counts.remove(0);
+        let names = self.peers.iter().map(|it| it.name.clone());
+        Comparison::between(&local, names.zip(counts), known)
+    }
+}
+
+async fn count(counter: &RowCounter<'_>, list: Result<Items, Unknown>) -> Result<Tables, Unknown> {
+    Ok(counter.count(&list?).await)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use aegis_updates_host_database::adapter::RejoinEvidence;
+    use aegis_updates_host_database::adapter::aegis::Settings;
+    use axum::Json;
+    use axum::http::StatusCode;
+    use axum::routing::{get, post};
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// The stored and the live rows of table `t`. Without the latter, queries meet the rate limit.
+    type Table = (usize, Option<usize>);
+
+    async fn serve((stored, live): Table, queries: Arc<AtomicUsize>) -> String {
+        let tables =
+            async move || Json(json!({ "tables": [{ "name": "t", "row_count": stored }] }));
+        let query = move |Json(body): Json<Value>| async move {
+            queries.fetch_add(1, Ordering::Relaxed);
+            let offset = body["sql"].as_str().unwrap().split_once("OFFSET ");
+            let offset = offset.map_or(0, |it| it.1.parse().unwrap());
+            let live = live.ok_or(StatusCode::TOO_MANY_REQUESTS)?;
+            let rows = vec!["[0]"; live.saturating_sub(offset).min(100_000)].join(",");
+            Ok::<_, StatusCode>(format!(r#"{{"data":{{"rows":[{rows}]}}}}"#))
+        };
+        let routes = axum::Router::new()
+            .route("/api/v1/tables", get(tables))
+            .route("/api/v1/query", post(query));
+        let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        tokio::spawn(axum::serve(socket, routes).into_future());
+        address
+    }
+
+    /// Returns the findings, and the number of queries.
+    async fn compare(local: Table, remote: Table, depth: Depth) -> (String, usize) {
+        let queries = Arc::new(AtomicUsize::new(0));
+        let address = serve(local, queries.clone()).await;
+        let peers = [Peer {
+            name: "n2".to_owned(),
+            address: serve(remote, queries.clone()).await,
+        }];
+        let settings = Settings {
+            address: address.clone(),
+            node_id: "n1".to_owned(),
+            advertised: None,
+            timeout: Duration::from_secs(60),
+            ca_file: None,
+            tls_name: None,
+            rejoin_evidence: RejoinEvidence::Peers,
+        };
+        let aegis = Aegis::new(settings, None).unwrap();
+        let nodes = Nodes::new(&aegis, &address, &peers, depth);
+        let findings = nodes.compare(&RowGaps::default()).await.findings();
+        let text = findings.iter().map(ToString::to_string).collect();
+        (text, queries.load(Ordering::Relaxed))
+    }
+
+    #[tokio::test]
+    async fn deleted_rows_are_not_counted() {
+        let gap = "table t has 3 fewer rows than on n2";
+        for (local, remote, depth, expected) in [
+            ((20, 10), 10, Depth::Quick, ""),
+            ((20, 7), 10, Depth::Quick, gap),
+            ((10, 7), 10, Depth::Full, gap),
+            ((9_000, 0), 3, Depth::Full, gap),
+            ((200_000, 100_000), 100_000, Depth::Full, ""),
+            ((900_000, 250_000), 250_003, Depth::Full, gap),
+        ] {
+            let found = compare((local.0, Some(local.1)), (remote, Some(remote)), depth).await;
+            assert_eq!(found.0, expected, "{local:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn plan_sends_no_query_for_equal_tables() {
+        let table = (10, Some(10));
+        let found = compare(table, table, Depth::Quick).await;
+        assert_eq!(found, (String::new(), 0));
+    }
+
+    #[tokio::test]
+    async fn rate_limit_leaves_the_comparison_incomplete() {
+        let (text, queries) = compare((20, Some(10)), (10, None), Depth::Quick).await;
+        assert!(text.starts_with("table t could not be compared"), "{text}");
+        assert_eq!(queries, 2);
+    }
+}

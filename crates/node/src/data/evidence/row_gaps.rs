@@ -1,0 +1,252 @@
+//! Compares the tables of this node with those of its peers.
+//!
+//! Row counts do not show a missed update, and Aegis never replicates some writes, so a difference
+//! is never a loss. A plan's summary and `doctor` only report it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use aegis_updates_model::data::unknown::Unknown;
+use serde::{Deserialize, Serialize};
+
+/// A node's live rows by table.
+pub type Tables = BTreeMap<String, Result<u64, Unknown>>;
+
+/// This node's row count minus the peer's, by peer and table, for the tables in which they differ.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowGaps(BTreeMap<String, BTreeMap<String, i64>>);
+
+/// Why a table is not known to be equal on two nodes. A number is this node's rows minus the peer's.
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Difference {
+    Rows(i64),
+    MissingHere(i64),
+    MissingThere(i64),
+    /// Every reading found a gap, but not the same one. This is the last.
+    Unsettled(i64),
+    Uncounted(Unknown),
+}
+
+impl Difference {
+    fn between(
+        local: Option<&Result<u64, Unknown>>,
+        remote: Option<&Result<u64, Unknown>>,
+    ) -> Option<Self> {
+        let signed = |rows: &u64| rows.cast_signed();
+        match (local, remote) {
+            (Some(Err(why)), _) | (_, Some(Err(why))) => Some(Self::Uncounted(why.clone())),
+            (Some(Ok(here)), Some(Ok(there))) => {
+                (here != there).then(|| Self::Rows(signed(here) - signed(there)))
+            }
+            (Some(Ok(here)), None) => Some(Self::MissingThere(signed(here))),
+            (None, Some(Ok(there))) => Some(Self::MissingHere(-signed(there))),
+            (None, None) => None,
+        }
+    }
+
+    const fn gap(&self) -> Option<i64> {
+        match self {
+            Self::Rows(rows) | Self::MissingHere(rows) | Self::MissingThere(rows) => Some(*rows),
+            Self::Unsettled(_) | Self::Uncounted(_) => None,
+        }
+    }
+
+    /// Combines this difference with the one that the next reading found.
+    fn followed_by(&self, later: &Self) -> Self {
+        match (self, later) {
+            (Self::Uncounted(_), _) => self.clone(),
+            (_, Self::Rows(rows)) if self != later => Self::Unsettled(*rows),
+            _ => later.clone(),
+        }
+    }
+}
+
+/// The differences from each peer, or the reason why its tables could not be compared.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Comparison(BTreeMap<String, Result<BTreeMap<String, Difference>, Unknown>>);
+
+impl Comparison {
+    /// Compares one reading, and leaves out the gaps in `known`.
+    pub fn between(
+        local: &Result<Tables, Unknown>,
+        peers: impl IntoIterator<Item = (String, Result<Tables, Unknown>)>,
+        known: &RowGaps,
+    ) -> Self {
+        let compare = |peer: &str, remote: Result<Tables, Unknown>| {
+            let local = local.as_ref().map_err(Unknown::clone)?;
+            let remote = remote?;
+            let difference = |table: &String| {
+                let found = Difference::between(local.get(table), remote.get(table))?;
+                let known = known.0.get(peer).and_then(|it| it.get(table)).copied();
+                (known.is_none() || known != found.gap()).then(|| (table.clone(), found))
+            };
+            let tables = local.keys().chain(remote.keys());
+            Ok(tables.filter_map(difference).collect())
+        };
+        let with_name = |(peer, remote): (String, _)| {
+            let differences = compare(&peer, remote);
+            (peer, differences)
+        };
+        Self(peers.into_iter().map(with_name).collect())
+    }
+
+    /// Returns the tables whose difference may be a write in flight, and so needs another reading.
+    pub fn tables_to_confirm(&self) -> BTreeSet<String> {
+        let all = self.0.values().flatten().flatten();
+        let counted = all.filter(|(_, it)| !matches!(it, Difference::Uncounted(_)));
+        counted.map(|(table, _)| table.clone()).collect()
+    }
+
+    /// Keeps the differences that a later reading also found.
+    pub fn confirm(&mut self, later: &Self) {
+        for (peer, later) in &later.0 {
+            let Some(Ok(tables)) = self.0.get_mut(peer) else {
+                continue;
+            };
+            tables.retain(|table, difference| {
+                *difference = match later.as_ref().map(|it| it.get(table)) {
+                    Ok(Some(later)) => difference.followed_by(later),
+                    Ok(None) => return matches!(difference, Difference::Uncounted(_)),
+                    Err(why) => Difference::Uncounted(why.clone()),
+                };
+                true
+            });
+        }
+    }
+
+    pub fn gaps(&self) -> RowGaps {
+        let gap = |(table, it): (&String, &Difference)| Some((table.clone(), it.gap()?));
+        let compared = self.0.iter().filter_map(|(peer, tables)| {
+            let gaps = tables.as_ref().ok()?.iter().filter_map(gap);
+            Some((peer.clone(), gaps.collect()))
+        });
+        RowGaps(compared.collect())
+    }
+
+    /// Returns nothing only if every table was compared with every peer, and is equal. Gaps come first.
+    pub fn findings(&self) -> Vec<RowFinding> {
+        let mut findings = Vec::new();
+        for (peer, tables) in &self.0 {
+            let finding = |table: Option<&String>, difference| RowFinding {
+                peer: peer.clone(),
+                table: table.cloned(),
+                difference,
+            };
+            match tables {
+                Ok(tables) => {
+                    findings.extend(tables.iter().map(|it| finding(Some(it.0), it.1.clone())));
+                }
+                Err(why) => findings.push(finding(None, Difference::Uncounted(why.clone()))),
+            }
+        }
+        findings.sort_by_key(|it| !it.is_gap());
+        findings
+    }
+}
+
+/// A lasting difference from a peer, or a comparison that could not be completed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RowFinding {
+    peer: String,
+    /// `None` for all tables.
+    table: Option<String>,
+    difference: Difference,
+}
+
+impl RowFinding {
+    pub const fn is_gap(&self) -> bool {
+        self.difference.gap().is_some()
+    }
+}
+
+impl fmt::Display for RowFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let peer = &self.peer;
+        let table = match &self.table {
+            Some(table) => format!("table {table}"),
+            None => "the tables".to_owned(),
+        };
+        let gap = |rows: &i64| {
+            let direction = if *rows < 0 { "fewer" } else { "more" };
+            let noun = if rows.abs() == 1 { "row" } else { "rows" };
+            format!("{} {direction} {noun}", rows.abs())
+        };
+        match &self.difference {
+            Difference::Rows(rows) => write!(f, "{table} has {} than on {peer}", gap(rows)),
+            Difference::MissingHere(_) => write!(f, "{table} is missing, but exists on {peer}"),
+            Difference::MissingThere(_) => write!(f, "{table} is missing on {peer}"),
+            Difference::Unsettled(rows) => write!(
+                f,
+                "{table} could not be compared with {peer}, because it kept changing (it last had {})",
+                gap(rows)
+            ),
+            Difference::Uncounted(why) => {
+                write!(f, "{table} could not be compared with {peer}: {why}")
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A digit is the rows of table `t`, `-` is no table, `?` a failed count and `!` no response.
+    fn tables(symbol: char) -> Result<Tables, Unknown> {
+        let rows = match symbol {
+            '!' => return Err(Unknown::failed("down")),
+            '-' => return Ok(Tables::new()),
+            _ => symbol.to_digit(10).map(u64::from),
+        };
+        let rows = rows.ok_or_else(|| Unknown::failed("busy"));
+        Ok(Tables::from([("t".to_owned(), rows)]))
+    }
+
+    /// Each reading is this node's symbol and the peer's.
+    fn compare(readings: &str, known: &RowGaps) -> Comparison {
+        let mut all = readings.split(' ').map(|reading| {
+            let symbols = Vec::from_iter(reading.chars());
+            let peers = [("n2".to_owned(), tables(symbols[1]))];
+            Comparison::between(&tables(symbols[0]), peers, known)
+        });
+        let mut comparison = all.next().unwrap();
+        all.for_each(|later| comparison.confirm(&later));
+        comparison
+    }
+
+    fn describe(comparison: &Comparison) -> String {
+        let findings = comparison.findings();
+        findings.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn only_new_and_lasting_differences_are_gaps() {
+        for (before, readings, expected) in [
+            ("55", "55", ""),
+            ("55", "45 55", ""),
+            ("55", "-0 00", ""),
+            ("35", "35", ""),
+            ("35", "25 46", ""),
+            ("35", "55", ""),
+            ("-0", "-0", ""),
+            ("35", "25 36", "table t has 3 fewer rows than on n2"),
+            ("55", "65 65", "table t has 1 more row than on n2"),
+            ("55", "-0 -0", "table t is missing, but exists on n2"),
+            ("55", "3- 4-", "table t is missing on n2"),
+        ] {
+            let found = compare(readings, &compare(before, &RowGaps::default()).gaps());
+            assert_eq!(describe(&found), expected, "{before}, {readings}");
+            assert!(found.findings().iter().all(RowFinding::is_gap));
+        }
+    }
+
+    #[test]
+    fn incomplete_comparison_is_neither_a_gap_nor_equal() {
+        for readings in ["!5", "5!", "5?", "?5 55", "45 4!", "45 ?5", "05 06 06"] {
+            let found = compare(readings, &RowGaps::default());
+            assert!(describe(&found).contains("not be compared"), "{readings}");
+            assert!(!found.findings()[0].is_gap(), "{readings}");
+            assert!(found.gaps().0.values().all(BTreeMap::is_empty));
+        }
+    }
+}
