@@ -221,10 +221,19 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             client.accept_drift(&node).await?;
             let response: NodeResponse = client.node(&node).await?;
             let Node {
-                digest, installed, ..
+                digest,
+                installed,
+                remarks,
+                ..
             } = response.node;
             // `digest` identifies the running binary, and `installed` the binary on disk.
-            if installed == digest {
+            if let Some(unreadable) = remarks.data.unreadable {
+                let models = Vec::from_iter(unreadable.models).join(" and ");
+                note!(
+                    "warning: accepted the change on {node}, but its binary cannot read the stored {models}, and can \
+                     overwrite their files. To keep that data, run the command that `aegis-updates status` prints"
+                )
+            } else if installed == digest {
                 note!("accepted the binary that is running on {node}")
             } else {
                 note!(

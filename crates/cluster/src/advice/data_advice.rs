@@ -352,7 +352,10 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
 
 /// Joins the distinct names. They come from hosts and end up in commands that an operator pastes
 /// into a shell, so a malformed name becomes a placeholder.
-fn join_models<'a>(models: impl IntoIterator<Item = &'a String>, separator: &str) -> String {
+pub(super) fn join_models<'a>(
+    models: impl IntoIterator<Item = &'a String>,
+    separator: &str,
+) -> String {
     let checked = |model: &'a String| {
         if is_model_name(model) {
             model.as_str()

@@ -108,7 +108,7 @@ pub(crate) fn suggest(
             && !is_revoked
             && no_return::newer_irreversible_release(state, release).is_none()
         {
-            candidates.push(roll_forward_remedy(state, &updates, release));
+            candidates.push(roll_forward_remedy(state, &updates, release, false));
         }
     }
     // The stable sort keeps equally ranked remedies newest first. Only the best one per version is
@@ -122,6 +122,14 @@ pub(crate) fn suggest(
         .take(REMEDIES_MAX)
         .map(|(_, _, help)| help)
         .collect()
+}
+
+/// Suggests rolling a binary again over an external change, if a plan has had it as its release.
+pub(super) fn roll_with_drift(state: &State, binary: Digest) -> Option<Help> {
+    let mut releases = state.plans.values().rev().flat_map(|plan| &plan.release);
+    let release = releases.find(|release| release.sha256 == binary)?;
+    let (_, _, help) = roll_forward_remedy(state, &[], release, true);
+    Some(help)
 }
 
 /// Whether a node is unhealthy on the binary that a rollback of `update` has already installed.
@@ -177,6 +185,7 @@ fn roll_forward_remedy(
     state: &State,
     updates: &[&Plan],
     release: &Release,
+    clears_drift: bool,
 ) -> (RemedyRank, String, Help) {
     let version = &release.version;
     let has_release =
@@ -222,7 +231,7 @@ fn roll_forward_remedy(
     let remedy = Remedy::Roll {
         version: version.to_string(),
         allow_downgrade: state.nodes.values().any(runs_newer_version),
-        allow_drift: state.nodes.values().any(has_drifted),
+        allow_drift: clears_drift || state.nodes.values().any(has_drifted),
     };
     let when = match rank {
         RemedyRank::RetryFailed => format!("to retry {version} on all nodes"),

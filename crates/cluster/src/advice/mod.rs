@@ -25,5 +25,6 @@ pub(crate) mod remedy;
 mod replaced_binaries;
 pub mod repository_expiry;
 pub mod restores;
+mod unreadable_data;
 pub mod wait;
 pub mod wait_reasons;

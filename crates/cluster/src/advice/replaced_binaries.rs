@@ -13,6 +13,7 @@ use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::ClusterView;
 
 use super::remedy::Remedy;
+use super::unreadable_data;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
@@ -27,6 +28,7 @@ pub(super) fn add_advice(state: &State, view: &ClusterView, waits: &mut Vec<Wait
     for node in state.nodes.values() {
         if let Some(digest) = unstarted_binary(node)
             && !state.quarantine.contains_key(&digest)
+            && unreadable_data::finding(view, node).is_none_or(|it| it.binary != digest)
         {
             replaced.entry(digest).or_default().push(node);
         }

@@ -13,8 +13,8 @@ use tokio::time::{sleep, timeout};
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
-use crate::protection::CrashMonitor;
 use crate::protection::secrets::SecretsMonitor;
+use crate::protection::{CrashMonitor, ReplacementMonitor};
 
 /// How often to check that the process manager is running. Without it, the database would stay down
 /// after its next crash.
@@ -33,6 +33,7 @@ pub(super) fn spawn(
     tasks.spawn(monitor_process_manager(effects.clone(), events.clone()));
     tasks.spawn(monitor_memory(effects.clone(), events.clone()));
     tasks.spawn(monitor_crashes(effects.clone(), events.clone()));
+    tasks.spawn(monitor_replacement(effects.clone(), events.clone()));
     tasks.spawn(monitor_replication(effects.clone(), events.clone()));
     tasks.spawn(monitor_service(effects.clone()));
     tasks.spawn(monitor_pauses(effects.clone()));
@@ -144,6 +145,29 @@ async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSe
                 (pause * 2).min(MANAGER_CHECK_INTERVAL * 30)
             }
         };
+    }
+}
+
+/// Checks that a binary which was installed outside a plan reads the data, and reports what it overwrote.
+async fn monitor_replacement(
+    effects: Arc<dyn HostEffects>,
+    events: mpsc::UnboundedSender<DriverEvent>,
+) {
+    let Some(protector) = effects.protector() else {
+        return;
+    };
+    let mut monitor = ReplacementMonitor::new(protector);
+    loop {
+        sleep(MANAGER_CHECK_INTERVAL).await;
+        if let Err(why) = Box::pin(monitor.run_pass()).await {
+            tracing::warn!(%why, "cannot check whether the replaced binary reads the data");
+        }
+        let losses = monitor.losses();
+        if report_losses(&events, &losses).await
+            && let Err(why) = monitor.confirm_reported(&losses).await
+        {
+            tracing::warn!(%why, "cannot record that a loss was reported");
+        }
     }
 }
 

@@ -97,17 +97,21 @@ impl Executor {
         };
         let (is_running, healthy) = (running.is_some(), health.healthy && running.is_some());
         let is_access_refused = is_access_refused && is_running;
+        let database = Database {
+            digest: running.as_ref().map(|running| running.digest),
+            installed,
+            version: health.version.filter(|_| is_running || health.healthy),
+            healthy,
+            drained,
+        };
+        if let Some(protector) = &self.protector {
+            protector.probed_binaries.record(&database);
+        }
         HealthProbe {
             at_ms,
             inspected_ms,
             waited_ms,
-            database: Database {
-                digest: running.as_ref().map(|running| running.digest),
-                installed,
-                version: health.version.filter(|_| is_running || health.healthy),
-                healthy,
-                drained,
-            },
+            database,
             reports_healthy: health.healthy || is_access_refused,
             is_access_refused,
             // A database that could not be asked must not be treated as dead.

@@ -12,8 +12,8 @@
 //! | `Standby` | The record of replicated writes that may have been missed | `StateFile` |
 //! | `FenceControl` | The period in which clients are shut out | `StateFile`, `Standby` |
 //!
-//! Between steps, `SecretsMonitor` and `CrashMonitor` follow the database's process. `preview` and
-//! `catalog` serve an operator's requests.
+//! Between steps, `SecretsMonitor` and `CrashMonitor` follow the database's process, and
+//! `ReplacementMonitor` its binary. `preview` and `catalog` serve an operator's requests.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
@@ -31,6 +31,7 @@ pub(crate) mod peers;
 pub mod preview;
 pub(crate) mod reboot;
 mod rehearsal;
+mod replacement;
 pub mod rows;
 mod runs;
 pub mod secrets;
@@ -69,6 +70,8 @@ pub(crate) use self::crashes::CrashMonitor;
 use self::fence::FenceControl;
 pub use self::fence::find_obstacle;
 use self::rehearsal::LastRehearsal;
+use self::replacement::ProbedBinaries;
+pub(crate) use self::replacement::ReplacementMonitor;
 use self::secrets::Secrets;
 use self::secrets::stop_unit::StopUnit;
 use self::session::Session;
@@ -86,6 +89,7 @@ pub struct Protector {
     pub standby: Arc<Standby>,
     pub fence: FenceControl,
     pub last_rehearsal: LastRehearsal,
+    pub probed_binaries: ProbedBinaries,
     state_file: Arc<StateFile>,
     copy_upkeep: CopyUpkeep,
     graph_count: GraphCount,
@@ -104,6 +108,7 @@ impl Protector {
             settings: StartSettings::new(site.clone(), state_file.clone()),
             fence: FenceControl::new(site.clone(), state_file.clone(), standby.clone()),
             last_rehearsal: LastRehearsal::default(),
+            probed_binaries: ProbedBinaries::default(),
             copy_upkeep: CopyUpkeep::default(),
             graph_count: GraphCount::default(),
             is_failing: AtomicBool::new(true),
@@ -243,10 +248,9 @@ impl Protector {
 
     pub fn status(&self) -> DataStatus {
         let state = self.state_file.published();
-        DataStatus {
-            pending_losses: self.standby.pending_losses(),
-            ..state.map(|it| it.records.status()).unwrap_or_default()
-        }
+        let mut status = state.map(|it| it.records.status()).unwrap_or_default();
+        status.pending_losses.extend(self.standby.pending_losses());
+        status
     }
 
     /// Like `status`, with the losses of replicated writes that the ledger has yet to deliver.

@@ -54,6 +54,8 @@ pub(super) struct Session<'a> {
     pub(super) state: StateGuard<'a>,
     /// The node still serves, so helper jobs run at background priority.
     pub(super) is_rehearsal: bool,
+    /// Trials run at background priority, although this is no rehearsal.
+    pub(super) is_background: bool,
     /// This step verifies the data after a start.
     pub(super) is_comparison: bool,
     /// A count does not wait for a database that hangs, because its rollback needs the lock.
@@ -92,6 +94,7 @@ impl<'a> Session<'a> {
             site: &protector.site,
             state,
             is_rehearsal: false,
+            is_background: false,
             is_comparison: false,
             is_impatient: false,
             count_not_before: None,

@@ -67,7 +67,7 @@ impl Session<'_> {
             stops_last: trial.stops_last,
             conversion: None,
             timing: None,
-            is_background: self.is_rehearsal,
+            is_background: self.is_rehearsal || self.is_background,
             known_items: self.known_items(),
             confinement: self.state.confinement.clone(),
             address: super::peers::resolve_one(&self.site.address).await?,

@@ -28,7 +28,7 @@ pub use self::other_files::{Baseline, History, OtherFiles, PATH_PREFIX, entry_of
 pub use self::reading::{Amount, Items, Loss, Reading, merge, models_of};
 pub use self::reasons::{Action, Consent, Finding, Objection, does_not_start};
 pub use self::start::{Restore, Start};
-pub use self::status::{DataStatus, LossCause, LostData};
+pub use self::status::{DataStatus, LossCause, LostData, UnreadableData};
 pub use self::task::DataTask;
 pub use self::trial::{Conversion, Converted, Files, Read, Trial, TrialOutcome};
 pub use self::unknown::{Unknown, WrongState};

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::copy_id::CopyId;
+use crate::base::digest::Digest;
 use crate::plans::data_policy::REPLICATED_WRITES;
 
 /// The open data problems of a node. It is part of each health sample, and is not replicated.
@@ -23,10 +24,13 @@ pub struct DataStatus {
     /// Whether the host refused its last rollback because it cannot log in to export the secrets.
     /// Null if `rollback_loses` is empty, or the host runs an older version.
     pub rollback_needs_login: Option<bool>,
-    /// The losses of replicated writes that the host has found, and the cluster has not recorded yet.
+    /// The losses that the host has found, and the cluster has not recorded yet.
     pub pending_losses: Vec<LostData>,
     /// For each model that a crash has damaged, the copy that holds its earlier records.
     pub restorable: BTreeMap<String, CopyId>,
+    /// The data that a binary which was installed outside a plan cannot read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unreadable: Option<UnreadableData>,
 }
 
 impl DataStatus {
@@ -37,6 +41,28 @@ impl DataStatus {
             ..Self::default()
         };
         *self == clear
+    }
+}
+
+/// Files that are still on disk, and from which an installed or running binary reads nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct UnreadableData {
+    /// The binary that cannot read the files.
+    pub binary: Digest,
+    /// The binary that wrote them.
+    pub previous: Digest,
+    /// The data models that the files belong to.
+    pub models: BTreeSet<String>,
+}
+
+impl UnreadableData {
+    pub const fn new(binary: Digest, previous: Digest, models: BTreeSet<String>) -> Self {
+        Self {
+            binary,
+            previous,
+            models,
+        }
     }
 }
 

@@ -31,7 +31,7 @@ use super::remedy::Remedy;
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
     data_advice, degraded, delays, down_hosts, failed_nodes, group_problems, outage, paused,
-    replaced_binaries, wait_reasons,
+    replaced_binaries, unreadable_data, wait_reasons,
 };
 use crate::decision::ca_rotation::lagging_members;
 use crate::decision::decide::decide;
@@ -73,6 +73,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
     waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
     data_advice::add_waits(state, view, &mut waits);
+    unreadable_data::add_waits(state, view, &mut waits);
     // A failure precedes the losses and the pause that it has caused.
     waits.splice(0..0, failed_nodes::waits(state, view));
     // A missing primary precedes the replication problems that it causes.

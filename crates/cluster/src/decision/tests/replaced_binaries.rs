@@ -1,11 +1,13 @@
 //! Tests the advice for a binary that was replaced while its database kept running.
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::UnreadableData;
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::plan::Status;
 
 use super::fixture::Fixture;
 use crate::advice::attention::explain;
+use crate::advice::wait::{Wait, WaitKind};
 
 fn replace(fixture: &mut Fixture, number: u64, binary: &[u8]) {
     let node = fixture.node(number);
@@ -61,4 +63,54 @@ fn drift_does_not_hide_a_start_from_the_shared_binary() {
     let wait = waits.iter().find(|wait| wait.code == "drifted").unwrap();
     assert!(wait.detail.ends_with(problem), "{}", wait.detail);
     assert!(wait.help[0].command.ends_with("--allow-drift --nodes n2"));
+}
+
+/// Puts `old` on n2 after a roll of `new`, with the host's report that it cannot read the documents.
+fn downgraded(running: &[u8]) -> Fixture {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().status = Status::Cancelled;
+    replace(&mut fixture, 2, b"old");
+    fixture.node(2).database.digest = Some(Digest::of(running));
+    let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+        panic!("the host should have a recent sample");
+    };
+    let models = ["documents".to_owned()].into();
+    let found = UnreadableData::new(Digest::of(b"old"), Digest::of(b"new"), models);
+    std::sync::Arc::make_mut(sample).remarks.data.unreadable = Some(found);
+    fixture
+}
+
+/// Returns the wait for unreadable data, and fails if any advice accepts or rolls the older file.
+fn unreadable_wait(fixture: &Fixture) -> Wait {
+    let waits = explain(&fixture.state, &fixture.view);
+    for help in waits.iter().flat_map(|wait| &wait.help) {
+        let command = &help.command;
+        let is_harmful = command.contains("node accept") || command.contains("--file");
+        assert!(!is_harmful, "{command}");
+    }
+    let mut waits = waits.into_iter();
+    let wait = waits.find(|wait| wait.code == "data_unreadable").unwrap();
+    assert_eq!(wait.kind, WaitKind::NeedsPerson);
+    assert!(wait.detail.contains("cannot read the documents"));
+    assert!(wait.detail.contains("creating a collection again"));
+    wait
+}
+
+#[test]
+fn installed_binary_that_cannot_read_the_data_is_replaced_and_not_rolled() {
+    let wait = unreadable_wait(&downgraded(b"new"));
+    let commands = Vec::from_iter(wait.help.iter().map(|help| &help.command));
+    assert_eq!(commands, ["aegis-updates restart --nodes n2 --allow-drift"]);
+}
+
+#[test]
+fn running_binary_that_cannot_read_the_data_is_reported_after_node_accept() {
+    let mut fixture = downgraded(b"old");
+    let roll = "aegis-updates roll 1.1.0 --allow-drift --nodes n2";
+    assert_eq!(unreadable_wait(&fixture).help[0].command, roll);
+    fixture.node(2).drift = None;
+    let wait = unreadable_wait(&fixture);
+    let commands = Vec::from_iter(wait.help.iter().map(|help| &help.command));
+    let give_up = "aegis-updates restart --nodes n2 --accept-loss documents";
+    assert_eq!(commands, [roll, give_up]);
 }

@@ -84,6 +84,15 @@ impl Reading {
         refused.chain(ignored).cloned().collect()
     }
 
+    /// Returns the model's files from which the binary got nothing, or `None` if that is unknown.
+    pub fn skipped_files(&self, model: &str) -> Option<BTreeSet<String>> {
+        if self.lacks(model) {
+            return Some(self.ignored_files(model).cloned().unwrap_or_default());
+        }
+        self.items(model)?;
+        Some(self.unread_files.get(model).cloned().unwrap_or_default())
+    }
+
     fn ignored_files(&self, model: &str) -> Option<&BTreeSet<String>> {
         let files = &self.states.get(model)?.filled;
         (self.lacks(model) && !files.is_empty()).then_some(files)

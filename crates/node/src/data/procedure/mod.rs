@@ -20,6 +20,7 @@ mod preconditions;
 mod prepare;
 mod questions;
 mod reboot;
+mod replacement;
 mod restore;
 mod save;
 mod start;
@@ -34,6 +35,7 @@ pub use self::copies::{check_room, expire_by_age, retire_whole_copies, whole_cop
 pub use self::crashes::{check_after_crash, confirm_crash_findings};
 pub use self::prepare::{Prepared, protect, rehearse};
 pub use self::reboot::{RebootNote, export_for_reboot};
+pub use self::replacement::{check_replacement, confirm_overwritten};
 pub use self::save::Purpose;
 pub use self::start::{abandon, before_start};
 pub use self::verify::{confirm_reported, verify};

@@ -5,6 +5,7 @@
 //! keeps the copies from being deleted.
 
 mod crash_watch;
+mod replacement;
 mod restart;
 mod retention;
 mod stored;
@@ -15,6 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::crash_watch::CrashWatch;
+use self::replacement::Replacement;
+pub(super) use self::replacement::{ModelFiles, newly_skipped};
 pub use self::restart::{Origin, Pending, Restart};
 use self::stored::Stored;
 pub(super) use self::transitions::RestoresEnd;
@@ -64,6 +67,9 @@ pub struct Records {
     /// See `DataStatus::restorable`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     restorable: BTreeMap<String, CopyId>,
+    /// What is known about a binary that was installed outside a plan.
+    #[serde(skip_serializing_if = "Replacement::is_empty")]
+    replacement: Replacement,
 }
 
 impl Records {
@@ -163,6 +169,8 @@ impl Records {
     pub fn status(&self) -> DataStatus {
         let mut status = DataStatus {
             restorable: self.restorable.clone(),
+            unreadable: self.unreadable(),
+            pending_losses: self.overwritten().to_vec(),
             ..DataStatus::default()
         };
         if let Some(restart) = &self.restart {
@@ -197,6 +205,10 @@ impl Records {
     /// Records the binary that wrote the files and its count, unless that binary is unverified.
     pub fn record_writer(&mut self, writer: Digest, reading: Option<&Reading>) {
         if !self.has_started() {
+            self.keep_reader(writer);
+            if let Some(reading) = reading {
+                self.review_unread(writer, reading);
+            }
             self.writer = Some(writer);
             self.last_reading = reading.cloned().or(self.last_reading.take());
         }

@@ -346,6 +346,7 @@ impl Records {
         let mut findings = self.unreported.clone();
         if let Some(ended) = self.restart.take() {
             self.clear_refusal(ended.task(), binary);
+            self.settle_replacement(&ended, binary);
             findings.extend_from_slice(&ended.attempts().findings);
             findings.extend(ended.has_unsaved_exit().then_some(Finding::UnsavedExit));
         }
@@ -366,6 +367,9 @@ impl Records {
         let findings = [self.end_restart(binary), findings].concat();
         self.unreported = findings.iter().filter(|it| it.is_lost()).cloned().collect();
         self.carry.clear_losses();
+        if let Some(reading) = &reading {
+            self.review_unread(binary, reading);
+        }
         self.last_reading = reading;
         findings
     }
@@ -379,5 +383,6 @@ impl Records {
     pub(crate) fn forget_data(&mut self) {
         (self.restart, self.writer, self.last_reading) = (None, None, None);
         self.crash_watch = None;
+        self.replacement = super::Replacement::default();
     }
 }

@@ -1,0 +1,120 @@
+//! Finds the files that a binary which was installed outside a plan cannot read (R26). It only
+//! reports, and never stops or delays the database (R21).
+//!
+//! | The binary | Its reading | Compared with |
+//! |---|---|---|
+//! | Is only installed | A trial on a copy of the files | The running database |
+//! | Is running | The running database | A trial of the previous binary, or else its last count |
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{DataTask, Files, LostData, Reading, Storage, Trial, Unknown};
+
+use super::host::{DataHost, Process, Sampling};
+use super::questions::run_trial;
+use super::step::Step;
+use crate::data::records::{ModelFiles, newly_skipped};
+
+/// Examines the running and the `installed` binary, and stores the result for `Records::status`.
+pub async fn check_replacement(host: &mut impl DataHost, installed: Digest) -> Result<(), Unknown> {
+    let Process::Running(running) = host.observe_process().await? else {
+        return Ok(());
+    };
+    let mut step = Step::load(host).await?;
+    if !step.records.needs_replacement_check(running, installed) {
+        return Ok(());
+    }
+    let stored = step.records.clone();
+    let result = step.check_replacement(running, installed).await;
+    if step.records != stored {
+        step.store().await?;
+    }
+    result
+}
+
+/// Forgets the losses of `Records::overwritten` that have reached the ledger.
+pub async fn confirm_overwritten(
+    host: &mut impl DataHost,
+    reported: &[LostData],
+) -> Result<(), Unknown> {
+    let mut step = Step::load(host).await?;
+    step.records.confirm_overwritten(reported);
+    step.store().await
+}
+
+impl<H: DataHost> Step<'_, H> {
+    async fn check_replacement(
+        &mut self,
+        running: Digest,
+        installed: Digest,
+    ) -> Result<(), Unknown> {
+        let has_files = self.host.layout().storage == Storage::Directory;
+        match self.records.reader().filter(|_| has_files) {
+            None => self.records.record_running(running, ModelFiles::new()),
+            Some(reader) if reader != running => self.check_running(reader, running).await?,
+            Some(_) if self.records.skipped_by_running().is_some() => {
+                self.records.record_running(running, ModelFiles::new());
+            }
+            Some(_) => {}
+        }
+        if self.records.skipped_by_running().is_some() {
+            return Ok(());
+        }
+        // A finding about another file ends even if the trial of this one fails.
+        let found = self.records.status().unreadable;
+        if found.is_some_and(|it| it.binary != installed) {
+            self.records.record_installed(installed, ModelFiles::new());
+        }
+        let files = match has_files && installed != running {
+            true => self.skipped_by_installed(running, installed).await?,
+            false => ModelFiles::new(),
+        };
+        self.records.record_installed(installed, files);
+        Ok(())
+    }
+
+    async fn check_running(&mut self, reader: Digest, running: Digest) -> Result<(), Unknown> {
+        let live = self.read_running(running).await?;
+        self.records.review_unread(running, &live);
+        let skipped = newly_skipped(&Reading::default(), &live);
+        let known = self.records.skipped_by_running().cloned();
+        let mut files = known.unwrap_or_default();
+        if !skipped.is_empty() && skipped != files {
+            // A file that the previous binary cannot read either is damaged.
+            let is_last_writer = self.records.writer() == Some(reader);
+            let last = self.records.last_reading().filter(|_| is_last_writer);
+            let last = last.cloned().unwrap_or_default();
+            let reference = self.read_copy(reader).await.unwrap_or(last);
+            files.extend(newly_skipped(&reference, &live));
+        }
+        self.records.record_running(running, files);
+        Ok(())
+    }
+
+    async fn skipped_by_installed(
+        &mut self,
+        running: Digest,
+        installed: Digest,
+    ) -> Result<ModelFiles, Unknown> {
+        let tried = self.read_copy(installed).await?;
+        if newly_skipped(&Reading::default(), &tried).is_empty() {
+            return Ok(ModelFiles::new());
+        }
+        Ok(newly_skipped(&self.read_running(running).await?, &tried))
+    }
+
+    /// Counts the live database, or a copy of its files if the host cannot log in.
+    async fn read_running(&mut self, running: Digest) -> Result<Reading, Unknown> {
+        match self.host.count(Sampling::Once).await {
+            Err(why) if why.is_login() => self.read_copy(running).await,
+            counted => counted,
+        }
+    }
+
+    /// Returns what `binary` reads from a copy of the live files, apart from those that were torn.
+    async fn read_copy(&mut self, binary: Digest) -> Result<Reading, Unknown> {
+        let trial = Trial::new(&Files::Live, &[binary]);
+        let outcome = run_trial(self.host, &DataTask::recovery(binary), &trial).await?;
+        let reading = outcome.reading().map_err(Unknown::unavailable)?;
+        Ok(reading.only(|model| !outcome.torn.contains(model)))
+    }
+}

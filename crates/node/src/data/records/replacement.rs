@@ -1,0 +1,260 @@
+//! Remembers the files that a binary which was installed outside a plan cannot read (R26).
+//!
+//! | A finding ends when | Result |
+//! |---|---|
+//! | The binary is removed before it has started | Nothing was lost |
+//! | Another binary reads the files | Nothing was lost |
+//! | A plan with `--accept-loss` for the model verifies the node | The loss is accepted |
+//! | The same binary no longer skips the files | They were overwritten or removed, which is a loss |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{LossCause, LostData, Reading, UnreadableData};
+use serde::{Deserialize, Serialize};
+
+use super::{Records, Restart};
+
+/// File names by model. No entry is empty.
+pub(crate) type ModelFiles = BTreeMap<String, BTreeSet<String>>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Replacement {
+    /// The last binary that is known to read the data, if that may differ from `Records::writer`. Any
+    /// preview makes the running binary the writer.
+    reader: Option<Digest>,
+    unread: Option<Unread>,
+    /// The losses that may not have reached the ledger yet.
+    overwritten: Vec<LostData>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Unread {
+    binary: Digest,
+    /// The binary has run on the live files. Otherwise the finding comes from a trial.
+    has_started: bool,
+    files: ModelFiles,
+}
+
+/// Returns the files that `reading` skips, unless `reference` skips them too or shows that they are empty.
+pub(crate) fn newly_skipped(reference: &Reading, reading: &Reading) -> ModelFiles {
+    let skipped = |model: &String| {
+        let is_unused = reading.lacks(model) && reference.total_with_expiring(model) == Some(0);
+        let excused = reference.skipped_files(model).unwrap_or_default();
+        let files = &reading.skipped_files(model)? - &excused;
+        (!is_unused && !files.is_empty()).then(|| (model.clone(), files))
+    };
+    let models = reading.unread_files.keys().chain(reading.states.keys());
+    models.filter_map(skipped).collect()
+}
+
+impl Replacement {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+impl Records {
+    /// Returns the last binary that is known to read the data.
+    pub(crate) fn reader(&self) -> Option<Digest> {
+        self.replacement.reader.or(self.writer)
+    }
+
+    /// Whether `procedure::check_replacement` has anything to examine.
+    pub fn needs_replacement_check(&self, running: Digest, installed: Digest) -> bool {
+        let is_unchanged = self.reader() == Some(running) && installed == running;
+        let has_finding = self.replacement.unread.is_some();
+        self.restart.is_none() && !self.is_uncountable && (!is_unchanged || has_finding)
+    }
+
+    pub fn overwritten(&self) -> &[LostData] {
+        &self.replacement.overwritten
+    }
+
+    pub(super) fn unreadable(&self) -> Option<UnreadableData> {
+        let unread = self.replacement.unread.as_ref()?;
+        let models = unread.files.keys().cloned().collect();
+        Some(UnreadableData::new(unread.binary, self.reader()?, models))
+    }
+
+    /// Returns the files that the running binary is known to skip.
+    pub(crate) fn skipped_by_running(&self) -> Option<&ModelFiles> {
+        let unread = self.replacement.unread.as_ref()?;
+        unread.has_started.then_some(&unread.files)
+    }
+
+    /// Records what the running binary cannot read. If that is nothing, it becomes the reader.
+    pub(crate) fn record_running(&mut self, binary: Digest, files: ModelFiles) {
+        if files.is_empty() {
+            self.replacement.reader = Some(binary);
+        }
+        self.record_unread(binary, true, files);
+    }
+
+    /// Records what a binary that has not started cannot read.
+    pub(crate) fn record_installed(&mut self, binary: Digest, files: ModelFiles) {
+        self.record_unread(binary, false, files);
+    }
+
+    fn record_unread(&mut self, binary: Digest, has_started: bool, files: ModelFiles) {
+        self.replacement.unread = (!files.is_empty()).then_some(Unread {
+            binary,
+            has_started,
+            files,
+        });
+    }
+
+    /// Keeps the reader, because `writer` is about to be recorded without a verification.
+    pub(super) fn keep_reader(&mut self, writer: Digest) {
+        if self.writer != Some(writer) {
+            self.replacement.reader = self.reader();
+        }
+    }
+
+    /// Updates the finding with a count of the running `binary`.
+    pub(crate) fn review_unread(&mut self, binary: Digest, reading: &Reading) {
+        let is_affected = |it: &mut Unread| it.has_started || it.binary == binary;
+        let Some(mut unread) = self.replacement.unread.take_if(is_affected) else {
+            return;
+        };
+        if self.reader() == Some(binary) {
+            return;
+        }
+        // Clients may have dropped a collection since the trial.
+        let cause = match unread.has_started {
+            true => LossCause::Restart,
+            false => LossCause::Unexplained,
+        };
+        for (model, files) in &mut unread.files {
+            let Some(skipped) = reading.skipped_files(model) else {
+                continue;
+            };
+            if unread.binary == binary && !files.is_subset(&skipped) {
+                let loss = LostData::new(model, None, cause);
+                self.replacement.overwritten.push(loss);
+            }
+            files.retain(|file| skipped.contains(file));
+        }
+        unread.files.retain(|_, files| !files.is_empty());
+        self.record_unread(binary, true, unread.files);
+    }
+
+    /// Applies the end of a planned restart. It compares only what the stopped binary read, so it says
+    /// nothing about the files that were skipped before.
+    pub(super) fn settle_replacement(&mut self, ended: &Restart, binary: Digest) {
+        let replacement = &mut self.replacement;
+        if let Some(unread) = &mut replacement.unread {
+            let accepted = ended.accepted();
+            unread.files.retain(|model, _| !accepted.contains(model));
+        }
+        let was_accepted = |it: &mut Unread| it.files.is_empty();
+        let is_accepted = replacement.unread.take_if(was_accepted).is_some();
+        replacement.unread.take_if(|it| !it.has_started);
+        if replacement.unread.is_some() {
+            self.keep_reader(binary);
+        } else if is_accepted || ended.origin().binary != binary {
+            replacement.reader = None;
+        }
+    }
+
+    pub(crate) fn confirm_overwritten(&mut self, reported: &[LostData]) {
+        let overwritten = &mut self.replacement.overwritten;
+        overwritten.retain(|loss| !reported.contains(loss));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::data::DataTask;
+    use aegis_updates_model::data::reading::{ModelState, reading};
+
+    use super::*;
+    use crate::data::records::Origin;
+
+    fn binaries() -> [Digest; 2] {
+        ["old", "new"].map(|name| Digest::of(name.as_bytes()))
+    }
+
+    fn skipping(files: &[&str]) -> Reading {
+        let files = files.iter().map(ToString::to_string).collect();
+        Reading {
+            unread_files: [("documents".to_owned(), files)].into(),
+            ..reading("documents/other=1")
+        }
+    }
+
+    fn downgraded() -> Records {
+        let [old, new] = binaries();
+        let mut records = Records::default();
+        records.record_writer(new, None);
+        records.record_running(old, newly_skipped(&skipping(&[]), &skipping(&["a"])));
+        records
+    }
+
+    fn run_plan(records: &mut Records, target: Digest, accepted: &[&str], after: Reading) {
+        let [old, _] = binaries();
+        let accepted = accepted.iter().map(ToString::to_string).collect();
+        records.record_writer(old, Some(&skipping(&["a"])));
+        let task = DataTask::recovery(target);
+        records.begin_attempt(&task, Origin::uncounted(old), true, accepted);
+        records.end_compared(target, Some(after), Vec::new());
+    }
+
+    #[test]
+    fn earlier_damage_and_unused_models_are_not_blamed_on_the_binary() {
+        assert!(newly_skipped(&skipping(&["a"]), &skipping(&["a"])).is_empty());
+        let state = ModelState {
+            filled: ["objects.ncb".to_owned()].into(),
+            ..ModelState::default()
+        };
+        let lacking = Reading {
+            states: [("objects".to_owned(), state)].into(),
+            ..Reading::default()
+        };
+        assert!(newly_skipped(&reading("objects=0"), &lacking).is_empty());
+        assert!(newly_skipped(&reading("objects=1"), &lacking).contains_key("objects"));
+    }
+
+    #[test]
+    fn finding_outlasts_a_restart_plan_unless_it_accepts_the_loss() {
+        let [old, new] = binaries();
+        let mut records = downgraded();
+        run_plan(&mut records, old, &["vault"], skipping(&["a"]));
+        let expected = UnreadableData::new(old, new, ["documents".to_owned()].into());
+        assert_eq!(records.status().unreadable, Some(expected));
+
+        run_plan(&mut records, old, &["documents"], skipping(&["a"]));
+        assert!(records.status().is_clear());
+        assert!(!records.needs_replacement_check(old, old));
+    }
+
+    #[test]
+    fn roll_ends_the_finding_only_if_its_binary_reads_the_files() {
+        let other = Digest::of(b"other");
+        let mut records = downgraded();
+        run_plan(&mut records, other, &[], skipping(&["a"]));
+        assert_eq!(records.status().unreadable.unwrap().binary, other);
+        for target in [other, binaries()[1]] {
+            let mut records = downgraded();
+            run_plan(&mut records, target, &[], skipping(&[]));
+            assert!(records.status().is_clear());
+        }
+    }
+
+    #[test]
+    fn overwritten_file_is_a_loss_and_a_failed_count_changes_nothing() {
+        let [old, _] = binaries();
+        let mut records = downgraded();
+        records.review_unread(old, &Reading::default());
+        assert_eq!(records, downgraded());
+
+        records.record_writer(old, Some(&skipping(&[])));
+        let status = records.status();
+        let loss = LostData::new("documents", None, LossCause::Restart);
+        assert_eq!(
+            (status.unreadable, status.pending_losses),
+            (None, vec![loss])
+        );
+    }
+}
