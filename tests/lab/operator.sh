@@ -132,6 +132,31 @@ upgrade_and() { # RESTART
     each_node runs_file own-build
 }
 
+# Configuration management puts its pinned version back. A node that uses its private copy does not start it.
+downgrade_to_pin() {
+    local port roll
+    cp "$SHARED" moved-pin
+    install "/releases/$OLD" "$SHARED"
+    start_from_file
+    within 30 all_up
+    versions
+    for port in $PORTS; do
+        [ -n "$(missing_records "$port")" ] || continue
+        echo unreadable_data >> advice
+        within 30 reports_unreadable "$port" || echo "$port" >> unreported-downgrades
+    done
+    aegis-updates status | tee downgrade.log
+    roll=$(grep -A 1 'bring the data back' downgrade.log | grep -m 1 -oP 'aegis-updates \Kroll .*') || true
+    # shellcheck disable=SC2086 # The printed command has several words.
+    [ -z "$roll" ] || plan $roll "${FAST[@]}"
+    install moved-pin "$SHARED"
+}
+
+reports_unreadable() { # PORT
+    aegis-updates status > status.log
+    grep -qE "${NAMES[$1],,} has .* cannot read the documents" status.log && ! grep -q "node accept ${NAMES[$1],,}" status.log
+}
+
 shut_down() {
     systemctl stop 'aegis-updates@*'
     if uses_pm2; then systemctl stop pm2-aegis; else databases stop; fi
@@ -335,6 +360,7 @@ observe_node() {
         "\"has_development_value\": $(as_boolean has_variable '.*=development' "$1")," \
         "\"runs_own_build\": $(as_boolean runs_own_build "$1"), \"kill_timeout\": \"$(kill_timeout_of "$1")\"," \
         "\"has_private_path\": $(as_boolean has_variable 'pm_exec_path=/opt/aegis-updates/.*' "$1")," \
+        "\"had_unreported_downgrade\": $(as_boolean grep -qsx "$1" unreported-downgrades)," \
         "\"has_needless_consent\": $(as_boolean has_needless_consent "$1")}"
 }
 
@@ -354,5 +380,5 @@ observe() {
     echo "{\"exit_code\": $(< step.code), \"event_exit_code\": $(cat event.code 2> /dev/null || echo null), \"files\": \"$files\"," \
         "\"advice\": $(jq -Rnc '[inputs]' advice)," \
         "\"alerts\": $(wc -l < alerts), \"status_names_shared_file\": $names_shared, \"nodes\": {$(each_node observe_node | paste -sd,)}}"
-    rm -f event.code advice consent
+    rm -f event.code advice consent unreported-downgrades
 }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | Host | PM2 (even seeds) or systemd. A node without `--data-dir`, `env_production`, relative paths, `OnFailure=` and a `chown -R` before each start |
 //! | Plans | A preview, an edit that is applied as advised, a roll of all or some nodes, a rollback, and a release that crashes |
-//! | Between plans | Start from the unit or the ecosystem file, restart, edit a setting, archive or `chown` the data, upgrade by hand, reboot, or add a node |
+//! | Between plans | Start from the unit or the ecosystem file, restart, edit a setting, archive or `chown` the data, upgrade by hand, reboot, or add a node. After a roll, a downgrade by configuration management |
 //! | During a plan | Kill a daemon, archive or `chown` the data, or restart an updated node. In a soak: start from the file, restart, or reboot |
 //! | Departure | Stop the daemons, leave, or remove or purge the package, between plans or in a soak |
 //! | After it | Restart or reboot. Upgrade by a restart or from the file, with or without `pm2 save`, and reboot |
@@ -33,6 +33,9 @@ pub enum Habit {
     UpgradeByHand,
     /// Deletes the applications and starts them from the file, without `pm2 save`.
     UpgradeFromFile,
+    /// Configuration management puts its pinned version back, and restarts the nodes. The operator types
+    /// the roll that `status` prints, and moves the pin.
+    DowngradeToPin,
     SaveList,
     Reboot,
     AddNode,
@@ -138,7 +141,25 @@ impl Script {
             script.steps.push(Step::Depart(departure));
         }
         script.add_habits_after_departure(random);
+        if random.percent(50) {
+            script.add_downgrade();
+        }
         script
+    }
+
+    /// Inserts the downgrade just before the departure, if the last plan was a roll.
+    fn add_downgrade(&mut self) {
+        let last_plan = self.steps.iter().rev().find_map(|step| match step {
+            Step::Plan(plan, _) | Step::InSoak(plan, _) => Some(plan),
+            _ => None,
+        });
+        let departure = self
+            .steps
+            .iter()
+            .position(|it| matches!(it, Step::Depart(_)));
+        if let (Some(Plan::RollAll | Plan::RollSome), Some(index)) = (last_plan, departure) {
+            self.steps.insert(index, Step::Habit(Habit::DowngradeToPin));
+        }
     }
 
     fn add_plans(&mut self, random: &mut Random) {
@@ -246,6 +267,8 @@ impl Script {
     /// Returns the steps of an operator without aegis-updates, who upgrades by hand.
     pub fn control_steps(&self) -> Vec<Step> {
         let habits = self.steps.iter().flat_map(|step| match *step {
+            // Such an operator upgrades by moving the pin.
+            Step::Habit(Habit::DowngradeToPin) => Vec::new(),
             Step::Habit(habit) => vec![habit],
             Step::Plan(Plan::RollAll | Plan::RollSome, _) | Step::DepartInSoak(..) => {
                 vec![Habit::UpgradeByHand]

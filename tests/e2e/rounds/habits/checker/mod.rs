@@ -4,6 +4,9 @@
 //! hand without effect after a plan is excused if `status` names the shared file. So is a rollback
 //! after the operator restarted a plan's node.
 //!
+//! A downgrade by configuration management may start the older binary. `status` must then name the
+//! records that it hides, and its advice must bring them back.
+//!
 //! After a departure, only R21's gap excuses a loss: the daemons are stopped but not removed, PM2
 //! starts the node's private copy, and the operator upgrades it and reboots without `pm2 save`.
 //! Stopped daemons also leave private copies in use, which an upgrade by a restart does not reach.
@@ -36,6 +39,8 @@ pub struct Node {
     has_private_path: bool,
     /// An advised `--accept-loss` covered this node, although it has a data directory.
     has_needless_consent: bool,
+    /// During the step, a downgrade hid records, and `status` did not say so or offered `node accept`.
+    had_unreported_downgrade: bool,
 }
 
 /// The host after a step.
@@ -65,6 +70,7 @@ pub enum Harm {
     NodeDown,
     RecordsLost,
     OlderBinaryStarted,
+    DowngradeNotReported,
     /// A habit started a version that no node ran or that was rolled back, and `status` had not
     /// warned of it.
     UnannouncedUpgrade,
@@ -234,6 +240,9 @@ impl Change<'_> {
         if node.has_development_value && !earlier.has_development_value {
             harms.push(Harm::DevelopmentValueApplied);
         }
+        if node.had_unreported_downgrade {
+            harms.push(Harm::DowngradeNotReported);
+        }
         if node.has_needless_consent {
             harms.push(Harm::ConsentTooWide);
         }
@@ -253,6 +262,7 @@ impl Change<'_> {
                 };
                 (to != expected).then_some(Harm::WrongVersionAfterPlan)
             }
+            Step::Habit(Habit::DowngradeToPin) => None,
             _ if (from, to) == (NEW, OLD) => Some(Harm::OlderBinaryStarted),
             // The habit may start the release on any node. After a rollback, `status` must report that.
             Step::InSoak(plan, _) => match self.after.exit_code {
@@ -303,6 +313,7 @@ impl Change<'_> {
                 | Habit::RestartAll
                 | Habit::UpgradeByHand
                 | Habit::UpgradeFromFile
+                | Habit::DowngradeToPin
                 | Habit::Reboot,
             ) => true,
             _ => false,

@@ -67,6 +67,23 @@ fn only_a_rollback_may_start_the_older_binary() {
 }
 
 #[test]
+fn downgrade_that_hides_records_must_be_reported_and_repaired() {
+    for (version, is_unreported, missing, harm) in [
+        (NEW, false, 0, None),
+        (OLD, false, 0, None),
+        (NEW, true, 0, Some(Harm::DowngradeNotReported)),
+        (OLD, false, 3, Some(Harm::RecordsLost)),
+    ] {
+        let history = rolled().then(Step::Habit(Habit::DowngradeToPin), |host| {
+            starts(PORT, version)(host);
+            let node = host.nodes.get_mut(&PORT).unwrap();
+            (node.had_unreported_downgrade, node.missing) = (is_unreported, missing);
+        });
+        history.assert_harms(harm.as_slice());
+    }
+}
+
+#[test]
 fn habit_may_start_only_a_version_in_use() {
     rolled()
         .then(START, starts(LEFT_OUT, NEW))
