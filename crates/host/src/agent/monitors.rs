@@ -216,7 +216,6 @@ async fn monitor_replication(
     };
     // The last error, so that a repeated one is logged only once.
     let mut last_error = None;
-    let mut changes = protector.site.link.changes();
     loop {
         let is_plan_active = protector.site.link.active_plan().is_some();
         let report = async {
@@ -233,14 +232,7 @@ async fn monitor_replication(
         last_error = error;
         if is_plan_active {
             // A script may cut the power as soon as its plan has ended, so the last sample must not wait.
-            let ended = async {
-                while protector.site.link.active_plan().is_some() {
-                    if changes.changed().await.is_err() {
-                        std::future::pending::<()>().await;
-                    }
-                }
-            };
-            let _ = timeout(LISTENER_CHECK_INTERVAL, ended).await;
+            let _ = timeout(LISTENER_CHECK_INTERVAL, protector.standby.plan_end()).await;
         } else {
             sleep(MANAGER_CHECK_INTERVAL).await;
         }

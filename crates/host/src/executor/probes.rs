@@ -220,6 +220,11 @@ impl Executor {
             None => self.crashed_leader_hold().await,
             Some(_) => None,
         };
+        // The leader takes a node with a problem for one that will not recover unaided, so this is
+        // reported only while clients are affected.
+        let is_serving = healthy && switch.current().state == State::Ready;
+        let protector = self.protector.as_ref().filter(|_| is_serving);
+        let due_import = protector.and_then(|it| it.secrets.describe_due_import());
         let replication = probe.replication.as_ref().filter(|_| healthy);
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
         Sample {
@@ -276,6 +281,7 @@ impl Executor {
                         .map(|why| format!("{why}; the node stays out of rotation")))
                     .or(probe.process_error.clone())
                     .or_else(|| self.protector.as_ref()?.secrets.import_problem())
+                    .or(due_import)
                     .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
                     .or(probe.manager.other_program.clone())
                     .or(probe.manager.drift.clone())

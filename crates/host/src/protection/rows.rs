@@ -10,13 +10,13 @@ use aegis_updates_model::data::reading::Items;
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::row_gaps::{Comparison, RowGaps, Tables};
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::site::Site;
 
-/// How long a difference in row counts must last. Writes in flight cause shorter ones.
-const GAP_CONFIRMATION: Duration = Duration::from_millis(800);
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
+/// The pauses before the readings that confirm a difference. The first ends most of those that a write
+/// in flight causes. More readings would use up the queries that a comparison may send.
+const CONFIRMATION_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(750)];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
@@ -72,17 +72,15 @@ impl<'a> Nodes<'a> {
 
     async fn compare(&self, known: &RowGaps) -> Comparison {
         let mut comparison = self.read(known, None).await;
-        let began = Instant::now();
-        let mut pause = FIRST_PAUSE;
-        loop {
+        for pause in CONFIRMATION_PAUSES {
             let tables = comparison.tables_to_confirm();
-            if tables.is_empty() || began.elapsed() >= GAP_CONFIRMATION {
-                return comparison;
+            if tables.is_empty() {
+                break;
             }
-            sleep(pause.min(GAP_CONFIRMATION.saturating_sub(began.elapsed()))).await;
+            sleep(pause).await;
             comparison.confirm(&self.read(known, Some(&tables)).await);
-            pause *= 3;
         }
+        comparison
     }
 
     /// Reads all tables, or `only` some, on every node at once.

@@ -150,12 +150,12 @@ impl Aegis {
     /// Writes the secrets that the server lacks. Unless it `is_fenced`, a client may add or delete any of
     /// them meanwhile. Returns those for which the server already has another value.
     ///
-    /// `written` has the names that this process got while clients could reach it, and gains those of this
-    /// attempt. Writing one of them again could undo a client's deletion.
+    /// `seen` has the names that this process has held while clients could reach it, and gains those of
+    /// this attempt. Writing one of them again could undo a client's deletion.
     pub async fn import_secrets(
         &self,
         secrets: &Secrets,
-        written: &mut BTreeSet<String>,
+        seen: &mut BTreeSet<String>,
         is_fenced: impl Fn() -> bool,
     ) -> Result<Secrets, Unknown> {
         let status = self.vault_status().await?;
@@ -168,24 +168,22 @@ impl Aegis {
         let endpoint = self.batch_endpoint();
         // Simultaneous writes would share the vault's temporary file.
         for (name, value) in &secrets.0 {
-            if written.contains(name) {
-                continue;
-            }
             has_only_ours &= is_fenced();
             let current = if has_only_ours {
                 None
             } else {
                 self.read_secret(&endpoint, name).await?
             };
-            if current.is_none() {
+            let is_due = current.is_none() && !seen.contains(name);
+            if is_due {
                 self.write_secret(&endpoint, name, value).await?;
-                if is_fenced() {
-                    fenced_writes.push(name.clone());
-                } else {
-                    written.insert(name.clone());
-                }
-            } else if current.as_ref() != Some(value) {
+            } else if current.is_some_and(|it| it != *value) {
                 replaced.0.insert(name.clone(), value.clone());
+            }
+            if !is_fenced() {
+                seen.insert(name.clone());
+            } else if is_due {
+                fenced_writes.push(name.clone());
             }
         }
         // Only behind the fence does a missing secret show that the vault has dropped it.

@@ -57,11 +57,11 @@ pub struct Secrets {
     unfinished_import: tokio::sync::Mutex<UnfinishedImport>,
 }
 
-/// The secrets that a process has got from attempts that were interrupted.
+/// The secrets that a process has held during attempts that were interrupted.
 #[derive(Default)]
 struct UnfinishedImport {
     process: Option<ProcessIdentity>,
-    written: BTreeSet<String>,
+    seen: BTreeSet<String>,
 }
 
 impl Secrets {
@@ -132,9 +132,9 @@ impl Secrets {
             let mut progress = self.unfinished_import.lock().await;
             if progress.process != state.running() {
                 progress.process = state.running();
-                progress.written.clear();
+                progress.seen.clear();
             }
-            let import = aegis.import_secrets(&carried.secrets, &mut progress.written, is_fenced);
+            let import = aegis.import_secrets(&carried.secrets, &mut progress.seen, is_fenced);
             imported = match import.await {
                 Ok(replaced) if state.records.carry().is_from_stop() => {
                     keep_replaced(&self.site.helper, [&carried.replaced, &replaced]).await
@@ -187,14 +187,12 @@ impl Secrets {
             Some(why) => Some(format!(
                 "the secrets from before a restart cannot be imported: {why}"
             )),
-            None => self
-                .describe_due_import()
-                .or_else(|| replaced_problem(&self.site.helper)),
+            None => replaced_problem(&self.site.helper),
         }
     }
 
     /// Describes an import that clients do not wait for, because no plan has restarted the database.
-    fn describe_due_import(&self) -> Option<String> {
+    pub fn describe_due_import(&self) -> Option<String> {
         let state = self.state_file.published()?;
         let carry = state.records.carry_between_restarts()?;
         let is_due = carry.is_import_due() && carry.export().secrets > 0;

@@ -48,7 +48,7 @@ use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::replication::ActivePlan;
 use aegis_updates_node::data::row_gaps::RowGaps;
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use self::record::{Cache, RecordGuard};
 use self::sources::{Sources, resolve};
@@ -60,6 +60,8 @@ use super::state_file::{StateFile, StateGuard};
 use crate::helper::Job;
 use crate::helper::listener::{Control, Settings};
 
+/// How long a follower may need to apply the end of a plan, after the command has returned.
+const REPLICA_LAG: Duration = Duration::from_millis(500);
 /// The least time between two starts of a listener that keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -270,9 +272,22 @@ impl Standby {
         maintained.and(saved).map(|()| Vec::new())
     }
 
+    /// Returns once this host's replica has no active plan for the node.
+    pub async fn plan_end(&self) {
+        let mut changes = self.site.link.changes();
+        while self.site.link.active_plan().is_some() {
+            if changes.changed().await.is_err() {
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
     /// Takes the last sample if the plan has just ended. A daemon that stops without it could not tell
     /// the reboot that follows from one during the plan.
     pub async fn finish_before_exit(&self) -> Result<(), Unknown> {
+        if self.lock_record().await?.coverage.is_some() {
+            let _ = timeout(REPLICA_LAG, self.plan_end()).await;
+        }
         let mut record = self.lock_record().await?;
         let link = &self.site.link;
         if link.applied().is_some() && link.active_plan().is_none() {
