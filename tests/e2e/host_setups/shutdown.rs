@@ -130,11 +130,16 @@ fn run_case(machine: &Layout, script: &str) {
 }
 
 /// Unlike `Layout::reboot`, this leaves the order of the stops to systemd.
+pub fn reboot(machine: &Layout) {
+    power_off(machine);
+    machine.host.power_on();
+}
+
 #[expect(
     clippy::disallowed_methods,
     reason = "polls real processes outside a runtime"
 )]
-pub fn reboot(machine: &Layout) {
+pub fn power_off(machine: &Layout) {
     let namespace = machine.run("readlink /proc/1/ns/pid");
     let is_on_host = |process: &PathBuf| {
         fs::read_link(process.join("ns/pid")).is_ok_and(|it| it == Path::new(namespace.trim()))
@@ -148,5 +153,4 @@ pub fn reboot(machine: &Layout) {
         sleep(Duration::from_millis(100));
     }
     println!("the shutdown took {:.1?}", began.elapsed());
-    machine.host.power_on();
 }

@@ -55,7 +55,7 @@ done | sed -e '1i module.exports = {apps: [' -e '$a ]};' > /opt/Aegis-DB/ecosyst
 as_aegis 'pm2 start /opt/Aegis-DB/ecosystem.config.js && pm2 save' > /dev/null
 "#;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manager {
     Systemd,
     Pm2,
@@ -70,42 +70,59 @@ pub struct Layout {
 impl Layout {
     /// The node on port `in_memory` has no `--data-dir`.
     pub fn boot(manager: Manager, in_memory: Option<u16>) -> Self {
-        let host = Host::boot();
+        let layout = Self::install(Host::boot(), manager);
+        let in_memory = in_memory.unwrap_or_default();
+        layout.start_nodes(manager, &format!("in_memory={in_memory}{ARGUMENTS}"));
+        layout
+    }
+
+    /// Installs the servers and the process manager, and starts nothing.
+    pub fn install(host: Host, manager: Manager) -> Self {
         let shared = "/opt/Aegis-DB/target/release/aegis-server";
         host.copy(&prebuilt_server(OLD).path, shared);
         host.copy(&prebuilt_server(NEW).path, &format!("/releases/{NEW}"));
         // This library lets a test make a bad release from the real server.
         let directory = tempfile::tempdir().unwrap();
         host.copy(&build_hook_library(directory.path()), "/opt/aegis/hook.so");
+        if manager == Manager::Pm2 {
+            host.install_pm2();
+        }
+        Self::on(host)
+    }
+
+    /// Runs `preparation`, and starts a node on each of `PORTS` with what `arguments PORT` prints.
+    pub fn start_nodes(&self, manager: Manager, preparation: &str) {
         let start = match manager {
             Manager::Systemd => SYSTEMD,
-            Manager::Pm2 => {
-                host.install_pm2();
-                PM2
-            }
+            Manager::Pm2 => PM2,
         };
-        let (layout, in_memory) = (Self::on(host), in_memory.unwrap_or_default());
-        layout.run(&format!(
-            "in_memory={in_memory}{ARGUMENTS}{start}all_serve {OLD}"
-        ));
-        layout
+        self.run(&format!("{preparation}{start}all_serve {OLD}"));
     }
 
     /// Like `boot`, with the functions of `tests/lab/{operator,advice}.sh`.
     pub fn boot_with_operator(manager: Manager, in_memory: Option<u16>) -> Self {
         let layout = Self::boot(manager, in_memory);
-        layout.run(&format!("echo OLD={OLD} NEW={NEW} >> /opt/layout.sh"));
-        layout.load("operator.sh");
-        layout.load("advice.sh");
+        layout.load_operator();
         layout
+    }
+
+    pub fn load_operator(&self) {
+        self.run(&format!("echo OLD={OLD} NEW={NEW} >> /opt/layout.sh"));
+        self.load("operator.sh");
+        self.load("advice.sh");
     }
 
     /// Makes the functions of a file in `tests/lab` available to later scripts.
     pub fn load(&self, name: &str) {
+        self.copy_lab_file(name);
+        self.run(&format!("echo . /opt/{name} >> /opt/layout.sh"));
+    }
+
+    /// Copies a file from `tests/lab` to `/opt`.
+    pub fn copy_lab_file(&self, name: &str) {
         let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/lab");
         self.host
             .copy(&directory.join(name), &format!("/opt/{name}"));
-        self.run(&format!("echo . /opt/{name} >> /opt/layout.sh"));
     }
 
     /// Stores `NEW` as `/releases/NAME`, with shell code that runs at each of its starts.

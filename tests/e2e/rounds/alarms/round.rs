@@ -1,6 +1,8 @@
 //! Runs a script, and checks the nodes and their alarms after each step.
 
-use super::checker::{self, Observation};
+use std::fmt::Debug;
+
+use super::checker::{self, Harm, Observation};
 use super::script::{Script, Step, Write};
 use crate::host_setups::shutdown;
 use crate::real_aegis::one_host::layout::Layout;
@@ -21,17 +23,9 @@ pub fn run(seed: u64) -> Outcome {
         let after = perform(&machine, *step);
         let harms = checker::check(script.refills_secret, *step, &after);
         if !harms.is_empty() {
-            machine.run("journalctl --merge --no-pager -n 60 -o short-precise -u 'aegis-updates*'");
+            machine.run("print_journal");
         }
-        for (harm, example) in harms {
-            let example = format!("{step:?}: {example}");
-            outcome.harms.entry(format!("{harm:?}")).or_insert(example);
-        }
-        outcome.faults.push(step.name().to_owned());
-        for node in after.nodes.values() {
-            let alarms = node.alarms.iter().map(|model| format!("alarm_{model}"));
-            outcome.covered.extend(alarms);
-        }
+        record(&mut outcome, step.name(), step, harms, &after);
         // The later steps assume that no plan is active.
         if after.exit_code != 0 {
             break;
@@ -39,6 +33,25 @@ pub fn run(seed: u64) -> Outcome {
         machine.run("start_over");
     }
     outcome
+}
+
+/// Adds a step's name, harms and alarms to the outcome.
+pub fn record(
+    outcome: &mut Outcome,
+    name: &str,
+    step: impl Debug,
+    harms: Vec<(Harm, String)>,
+    after: &Observation,
+) {
+    for (harm, example) in harms {
+        let example = format!("{step:?}: {example}");
+        outcome.harms.entry(format!("{harm:?}")).or_insert(example);
+    }
+    outcome.faults.push(name.to_owned());
+    for node in after.nodes.values() {
+        let alarms = node.alarms.iter().map(|model| format!("alarm_{model}"));
+        outcome.covered.extend(alarms);
+    }
 }
 
 fn boot(script: &Script) -> Layout {

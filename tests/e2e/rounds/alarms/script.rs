@@ -1,4 +1,4 @@
-//! The choices that a seed makes for one round.
+//! The choices that a seed makes for a round on one host.
 //!
 //! | A seed chooses | From |
 //! |---|---|
@@ -54,11 +54,7 @@ pub enum Write {
 impl Script {
     pub fn new(seed: u64) -> Self {
         let random = &mut Random::new(seed);
-        let manager = if seed.is_multiple_of(2) {
-            Manager::Pm2
-        } else {
-            Manager::Systemd
-        };
+        let manager = manager_of(seed);
         let has_peer = random.percent(70);
         let mut script = Self {
             manager,
@@ -184,6 +180,14 @@ impl Write {
             // Aegis replicates it.
             Self::AddRow(_) => true,
         }
+    }
+}
+
+pub fn manager_of(seed: u64) -> Manager {
+    if seed.is_multiple_of(2) {
+        Manager::Pm2
+    } else {
+        Manager::Systemd
     }
 }
 

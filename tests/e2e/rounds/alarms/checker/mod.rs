@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
 
+use super::cluster::script::Step as ClusterStep;
 use super::script::Step;
 
 const VAULT: &str = "vault";
@@ -29,7 +30,7 @@ pub type Records = BTreeMap<String, BTreeMap<String, String>>;
 #[derive(Debug, Deserialize)]
 pub struct Observation {
     pub exit_code: i32,
-    /// By port.
+    /// By port, or by host number if there are several hosts.
     pub nodes: BTreeMap<u16, Node>,
 }
 
@@ -70,17 +71,37 @@ fn model_of(alarm: &str) -> &str {
 }
 
 pub fn check(refills_secret: bool, step: Step, after: &Observation) -> Vec<(Harm, String)> {
+    // Without an export, the daemon cannot tell whether the refill has restored every secret.
+    compare(after, |port, alarm| {
+        alarm == VAULT
+            && refills_secret
+            && step.abruptly_stopped_node() == Some(port)
+            && !after.nodes[&port].acknowledged[VAULT].is_empty()
+    })
+}
+
+pub fn check_cluster(step: ClusterStep, after: &Observation) -> Vec<(Harm, String)> {
+    compare(after, |host, alarm| {
+        let has_gap = match alarm {
+            // The peers were up, and no listener covered the outage.
+            REPLICATED_WRITES => matches!(step, ClusterStep::OutageInPlan(..)),
+            // The monitor's last write may be lost, and the round does not read it back.
+            VAULT => step.is_monitored(),
+            _ => false,
+        };
+        has_gap && host == step.host()
+    })
+}
+
+/// `has_gap` returns whether a gap in a node's protection justifies an alarm without a loss.
+fn compare(after: &Observation, has_gap: impl Fn(u16, &str) -> bool) -> Vec<(Harm, String)> {
     let mut harms = Vec::new();
     if after.exit_code != 0 {
         harms.push((Harm::StepFailed, format!("exit code {}", after.exit_code)));
     }
     for (port, node) in &after.nodes {
-        // Without an export, the daemon cannot tell whether the refill has restored every secret.
-        let has_gap = refills_secret
-            && step.abruptly_stopped_node() == Some(*port)
-            && !node.acknowledged[VAULT].is_empty();
         for alarm in &node.alarms {
-            let is_justified = node.confirms(model_of(alarm)) || (has_gap && alarm == VAULT);
+            let is_justified = node.confirms(model_of(alarm)) || has_gap(*port, alarm);
             if !is_justified {
                 harms.push((Harm::FalseAlarm, format!("{alarm} on {port}: {node:?}")));
             }

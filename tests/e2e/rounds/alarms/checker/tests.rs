@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Harm::{self, FalseAlarm, MissedLoss, StepFailed};
 use super::{MODELS, Node, Observation, REPLICATED_WRITES, Records, SQL, VAULT};
+use crate::rounds::alarms::cluster::script::{Event, Outage, Plan, Statement, Step as ClusterStep};
 use crate::rounds::alarms::script::{FIRST, SECOND, Step};
 
 const ORDERLY_STEPS: [Step; 5] = [
@@ -18,6 +19,8 @@ const ORDERLY_STEPS: [Step; 5] = [
 struct Case {
     refills_secret: bool,
     step: Step,
+    /// Replaces `step`. The ports then stand for hosts.
+    cluster_step: Option<ClusterStep>,
     after: Observation,
 }
 
@@ -32,11 +35,33 @@ fn after(step: Step) -> Case {
     Case {
         refills_secret: false,
         step,
+        cluster_step: None,
         after: Observation {
             exit_code: 0,
             nodes: BTreeMap::from([(FIRST, node()), (SECOND, node())]),
         },
     }
+}
+
+fn in_cluster(step: ClusterStep) -> Case {
+    Case {
+        cluster_step: Some(step),
+        ..after(Step::Roll)
+    }
+}
+
+fn outages(is_monitored: bool) -> [Outage; 4] {
+    [
+        Event::Kill,
+        Event::Reboot,
+        Event::PowerCut,
+        Event::CutEmptiesVault,
+    ]
+    .map(|event| Outage {
+        host: FIRST,
+        event,
+        is_monitored,
+    })
 }
 
 impl Case {
@@ -69,7 +94,10 @@ impl Case {
 
     #[track_caller]
     fn assert_finds(self, expected: &[Harm]) {
-        let found = super::check(self.refills_secret, self.step, &self.after);
+        let found = match self.cluster_step {
+            Some(step) => super::check_cluster(step, &self.after),
+            None => super::check(self.refills_secret, self.step, &self.after),
+        };
         let harms = Vec::from_iter(found.iter().map(|(harm, _)| *harm));
         assert_eq!(harms, expected, "{found:?}");
     }
@@ -152,4 +180,58 @@ fn failed_step_is_rejected() {
     let mut case = after(Step::Roll);
     case.after.exit_code = 13;
     case.assert_finds(&[StepFailed]);
+}
+
+#[test]
+fn outage_in_a_plan_excuses_only_the_replicated_writes_of_its_host() {
+    for outage in outages(false) {
+        let gap = || {
+            in_cluster(ClusterStep::OutageInPlan(
+                Plan::Roll,
+                outage,
+                Statement::Update,
+            ))
+        };
+        gap().assert_passes();
+        gap().alarm(FIRST, REPLICATED_WRITES).assert_passes();
+        gap()
+            .alarm(SECOND, REPLICATED_WRITES)
+            .assert_finds(&[FalseAlarm]);
+        for model in MODELS {
+            gap().alarm(FIRST, model).assert_finds(&[FalseAlarm]);
+        }
+        let missed = || gap().hold(SQL, "first", "old");
+        missed().assert_finds(&[MissedLoss]);
+        missed().alarm(FIRST, REPLICATED_WRITES).assert_passes();
+    }
+}
+
+#[test]
+fn outage_outside_a_plan_is_no_gap() {
+    let steps = outages(false).map(|outage| ClusterStep::Outage(outage, true));
+    for step in steps
+        .into_iter()
+        .chain([ClusterStep::RebootAfterPlan(Plan::Roll, FIRST)])
+    {
+        in_cluster(step).assert_passes();
+        for model in [VAULT, REPLICATED_WRITES] {
+            in_cluster(step)
+                .alarm(FIRST, model)
+                .assert_finds(&[FalseAlarm]);
+        }
+        in_cluster(step).lose(VAULT).assert_finds(&[MissedLoss]);
+    }
+}
+
+#[test]
+fn monitor_excuses_an_alarm_for_its_vault_but_no_silent_loss() {
+    for outage in outages(true) {
+        let gap = || in_cluster(ClusterStep::Outage(outage, true));
+        gap().alarm(FIRST, VAULT).assert_passes();
+        gap().alarm(SECOND, VAULT).assert_finds(&[FalseAlarm]);
+        gap()
+            .alarm(FIRST, REPLICATED_WRITES)
+            .assert_finds(&[FalseAlarm]);
+        gap().lose(VAULT).assert_finds(&[MissedLoss]);
+    }
 }
