@@ -62,7 +62,7 @@ pub enum Manager {
 }
 
 /// A host on which the three nodes run `OLD` and start at boot. The package is installed, nothing
-/// is adopted, and `NEW` is in `/releases`.
+/// is adopted, and both versions are in `/releases`.
 pub struct Layout {
     pub host: Host,
 }
@@ -81,6 +81,7 @@ impl Layout {
         let shared = "/opt/Aegis-DB/target/release/aegis-server";
         host.copy(&prebuilt_server(OLD).path, shared);
         host.copy(&prebuilt_server(NEW).path, &format!("/releases/{NEW}"));
+        host.copy(&prebuilt_server(OLD).path, &format!("/releases/{OLD}"));
         // This library lets a test make a bad release from the real server.
         let directory = tempfile::tempdir().unwrap();
         host.copy(&build_hook_library(directory.path()), "/opt/aegis/hook.so");
