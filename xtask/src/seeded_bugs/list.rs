@@ -148,8 +148,8 @@ const MISSED_WRITES: &[Detector] = &[single_run(
     &[],
 )];
 const REBOOT_ALARM: &[Detector] = &[single_run(
-    "simulation",
-    "data_procedure::missed_writes::reboot_raises_an_alarm_only_during_the_plan",
+    "host",
+    "standby::outage_is_a_loss_unless_a_sample_after_the_plan_precedes_it",
     &[],
 )];
 const UNREAD_FILE: &[Detector] = &[single_run(

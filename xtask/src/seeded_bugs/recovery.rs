@@ -149,9 +149,9 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R22: a reboot right after a plan is reported as its loss.
     patch(
         "reboot-raises-false-alarm",
-        "crates/node/src/data/evidence/outage.rs",
-        "plan_ended_unix_ms <= self.due_unix_ms",
-        "plan_ended_unix_ms <= self.due_unix_ms && !PLANTED",
+        "crates/host/src/protection/standby/mod.rs",
+        "self.has_last_sample = is_over;",
+        "self.has_last_sample = is_over && !PLANTED;",
     ),
     // R6: a new listener vouches for the time before its start.
     patch(

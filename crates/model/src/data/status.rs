@@ -29,7 +29,6 @@ pub struct DataStatus {
     /// For each model that a crash has damaged, the copy that holds its earlier records.
     pub restorable: BTreeMap<String, CopyId>,
     /// The data that a binary which was installed outside a plan cannot read.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub unreadable: Option<UnreadableData>,
 }
 
