@@ -190,8 +190,9 @@ async fn console_uploads_a_release_and_rolls_it() {
 /// Adds data findings to the plans that the page reads: one on every node, and one only on n2.
 const ADD_FINDINGS: &str = "void (Response.prototype.json = async function () {
     const body = JSON.parse(await this.text());
-    for (const { node, data_notes } of body.plan?.nodes ?? []) {
-        data_notes.push('shared finding', ...(node === 'n2' ? ['single finding'] : []));
+    for (const { node, findings } of body.plan?.nodes ?? []) {
+        const texts = ['shared finding', ...(node === 'n2' ? ['single finding'] : [])];
+        findings.push(...texts.map((text) => ({ text, kind: { type: 'notice' } })));
     }
     return body;
 })";

@@ -27,11 +27,11 @@ use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
-use aegis_updates_model::data::routine::CHECKED;
 use aegis_updates_model::plans::approval::{maintenance_statement, statement};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::cost::Cost;
 use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::{Progress, Step};
 use aegis_updates_model::plans::spec::{Binary, Kind, Release};
@@ -130,6 +130,9 @@ pub struct PlanNode {
     /// What the data checks found, and how clients' statements fared in the soak.
     #[serde(default)]
     pub data_notes: Vec<String>,
+    /// The same findings, each with its kind and figures.
+    #[serde(default)]
+    pub findings: Vec<NodeFinding>,
     // What `data_notes` or `detail` imply. Null below cluster version 5.
     #[serde(default)]
     pub outlook: Option<Outlook>,
@@ -311,6 +314,14 @@ impl Plan {
 }
 
 impl PlanNode {
+    /// Returns the findings, also from an older daemon that sends only their text.
+    pub fn effective_findings(&self) -> Vec<NodeFinding> {
+        match self.findings.is_empty() {
+            true => NodeFinding::join(&self.data_notes, &[]),
+            false => self.findings.clone(),
+        }
+    }
+
     /// Returns the outlook at any cluster version.
     pub fn effective_outlook(&self) -> Option<Outlook> {
         self.outlook
@@ -337,6 +348,10 @@ impl PlanNode {
             progress::Status::Updating { step } | progress::Status::RollingBack { step } => step,
             _ => None,
         };
+        let mut findings = NodeFinding::join(&progress.data_notes, &progress.data_kinds);
+        // An exit without a save outdates the comparison, or leaves it without a reference.
+        findings.retain(|it| !(progress.has_unsaved_exit && it.kind == FindingKind::Checked));
+        findings.extend(progress.statements.map(NodeFinding::from));
         Self {
             node: name.clone(),
             status: NodeStatus::from(&progress.status),
@@ -354,14 +369,8 @@ impl PlanNode {
             outlook: progress
                 .outlook
                 .filter(|it| *it != Outlook::FallsBack || class.and(detail).is_some()),
-            data_notes: progress
-                .data_notes
-                .iter()
-                // An exit without a save outdates the comparison, or leaves it without a reference.
-                .filter(|note| !(progress.has_unsaved_exit && *note == CHECKED))
-                .cloned()
-                .chain(progress.statements.map(|it| it.to_string()))
-                .collect(),
+            data_notes: findings.iter().map(|it| it.text.clone()).collect(),
+            findings,
             crashes: progress.crashes,
         }
     }

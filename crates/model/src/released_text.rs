@@ -1,6 +1,6 @@
 //! Recovers causes from text that has no typed cause beside it.
 //!
-//! Such text comes from an older daemon, from a cluster below version 5, or from the state and the
+//! Such text comes from an older daemon, from a cluster below the version that stores the type, or from the state and the
 //! journal, whose stored form is fixed. The phrases here are copies of what released builds wrote,
 //! and never change. New code carries a type instead of adding to this module.
 
@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use crate::base::text::quotes_log;
 use crate::plans::data_policy::REVIEW_PAUSE;
+use crate::plans::findings::FindingKind;
 use crate::plans::outlook::Outlook;
 
 /// The stored reason for skipping a node that is marked down. It serves as a code: the leader
@@ -24,6 +25,46 @@ pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
         Some(Outlook::RebootMayLoseData)
     } else {
         has_note("exported ").then_some(Outlook::RebootKeepsData)
+    }
+}
+
+/// The fallback for `NodeFinding::kind`. Whatever is not recognized is shown in full.
+pub fn finding_kind(text: &str) -> FindingKind {
+    let between = |start: &str, end: &str| text.strip_prefix(start)?.strip_suffix(end);
+    let number = |text: &str| text.split(' ').next()?.parse().ok();
+    let details = [
+        ("the new binary reports version ", ""),
+        ("restarting on the old binary took under ", ""),
+        ("found ", " to carry across the restart"),
+        (
+            "the old binary cannot read the ",
+            ", so a rollback converts them",
+        ),
+        ("statements are steady: ", ""),
+    ];
+    let replayed = between("replicated writes stored and replayed: ", "");
+    let held = between("clients were held for at most ", " s");
+    if text == "checked after the restart" {
+        FindingKind::Checked
+    } else if let Some(export) = between("carried ", " across the restart") {
+        let secrets = number(export).unwrap_or(0);
+        FindingKind::Carried { secrets }
+    } else if let Some(writes) = replayed.and_then(number) {
+        FindingKind::Replayed { writes }
+    } else if let Some(seconds) = held.and_then(number) {
+        FindingKind::Held { seconds }
+    } else if let Some(list) = between("a restart forgets: ", "") {
+        let data = list.split(", ").map(str::to_owned).collect();
+        FindingKind::Forgets { data }
+    } else if text.starts_with("moved clients' writes stay on the other node") {
+        FindingKind::StrandsWrites
+    } else if details
+        .iter()
+        .any(|(start, end)| between(start, end).is_some())
+    {
+        FindingKind::Detail
+    } else {
+        FindingKind::Notice
     }
 }
 

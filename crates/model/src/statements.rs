@@ -8,6 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::plans::findings::{FindingKind, NodeFinding};
+
 /// The fewest statements that are judged, and that complete a period of the history.
 const STATEMENTS_MIN: u64 = 20;
 const BASELINE_MIN: u64 = 10;
@@ -200,6 +202,15 @@ impl fmt::Display for Counts {
             f,
             "{percent}% errors in {total} (mean latency {mean_ms:.1} ms)"
         )
+    }
+}
+
+impl From<Judgement> for NodeFinding {
+    fn from(judgement: Judgement) -> Self {
+        match judgement.verdict {
+            Verdict::Steady => Self::new(FindingKind::Detail, judgement),
+            _ => Self::notice(judgement),
+        }
     }
 }
 

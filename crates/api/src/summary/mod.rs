@@ -78,6 +78,9 @@ pub struct NodeState {
     pub version: Option<String>,
     /// The node's current activity, as display text.
     pub doing: String,
+    /// Whether the database is unhealthy or not serving, without a plan's step that explains it.
+    #[serde(default)]
+    pub is_failing: bool,
     /// Whether the node is in rotation, as last reported. Null if its daemon is unreachable.
     pub in_balancer: Option<bool>,
     /// Whether an operator has marked the node's host down.

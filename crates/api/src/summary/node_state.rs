@@ -9,11 +9,18 @@ use aegis_updates_model::released_text::failing_check;
 use super::NodeState;
 use crate::nodes::{Hosts, Node};
 
+const UNHEALTHY: &str = "unhealthy";
+const NOT_SERVING: &str = "not serving; daemon unreachable";
+
 impl NodeState {
     /// Describes what the node is doing: its plan step if it has one, and otherwise its health.
     pub(super) fn from_node(node: &Node, hosts: &Hosts, state: &State) -> Self {
-        let (doing, for_ms) =
-            plan_activity(node, state).unwrap_or_else(|| health_activity(node, hosts, state));
+        let activity = plan_activity(node, state);
+        let (doing, for_ms) = activity.unwrap_or_else(|| health_activity(node, hosts, state));
+        let is_failing = match activity {
+            Some(_) => is_unhealthy_before_drain(node, state),
+            None => [UNHEALTHY, NOT_SERVING].contains(&doing),
+        };
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
         let doing = match failing_soak_check(node, hosts, state) {
             Some(failed_check) => format!("serving, but {failed_check}"),
@@ -27,6 +34,7 @@ impl NodeState {
             node: node.node.clone(),
             version: version.or_else(installed_version),
             doing,
+            is_failing,
             in_balancer: node.ready.map(|ready| ready && node.drained != Some(true)),
             marked_down: node.marked_down.is_some(),
             for_ms,
@@ -142,7 +150,7 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
         None => match host.and_then(|host| host.probed) {
             Some(true) if was_drained => ("out of rotation; daemon unreachable", unreachable_for),
             Some(true) => ("serving; daemon unreachable", unreachable_for),
-            Some(false) => ("not serving; daemon unreachable", unreachable_for),
+            Some(false) => (NOT_SERVING, unreachable_for),
             None => ("daemon unreachable", unreachable_for),
         },
         // The leader measures no duration for a probe that gave no verdict.
@@ -151,7 +159,7 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
         {
             ("in rotation; health unknown", None)
         }
-        Some(false) => ("unhealthy", host.and_then(|host| host.unhealthy_for_ms)),
+        Some(false) => (UNHEALTHY, host.and_then(|host| host.unhealthy_for_ms)),
         Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
             ("out of rotation", None)
         }

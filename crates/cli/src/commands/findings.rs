@@ -14,8 +14,8 @@ use aegis_updates_api::plans::{CreatePlan, PlanResponse};
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::base::version;
-use aegis_updates_model::forecast::STRANDED_WRITES;
 use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::spec::Kind;
 use tokio::sync::oneshot;
 
@@ -65,10 +65,10 @@ pub(super) fn take(plan: &Plan) -> Option<String> {
         return None;
     }
     shown.insert(plan.id, plan.nodes.clone());
-    let is_previewed = |_: &PlanNode, note: &str| {
+    let is_previewed = |_: &PlanNode, finding: &NodeFinding| {
         PREVIEWED
             .get()
-            .is_some_and(|it| it.iter().any(|it| it.ends_with(note)))
+            .is_some_and(|it| it.iter().any(|it| it.ends_with(&finding.text)))
     };
     let lines = watch::totals::notable(plan, is_previewed);
     (!lines.is_empty()).then(|| lines.join("\n"))
@@ -88,7 +88,7 @@ pub(super) async fn print_before(session: &Session, fact: &Fact) {
 }
 
 /// Whether the final report can omit a finding. If only stdout is redirected, it stays complete.
-pub(super) fn was_shown(plan: PlanId, node: &PlanNode, note: &str) -> bool {
+pub(super) fn was_shown(plan: PlanId, node: &PlanNode, finding: &NodeFinding) -> bool {
     let shown = SHOWN.lock().unwrap_or_else(PoisonError::into_inner);
     let mut earlier = shown
         .get(&plan)
@@ -96,9 +96,9 @@ pub(super) fn was_shown(plan: PlanId, node: &PlanNode, note: &str) -> bool {
         .flatten()
         .filter(|it| it.node == node.node);
     // This one concerns what clients did during the plan, so the report repeats it.
-    note != STRANDED_WRITES
+    finding.kind != FindingKind::StrandsWrites
         && term::is_one_stream()
-        && earlier.any(|it| it.data_notes.iter().any(|it| it == note))
+        && earlier.any(|it| it.data_notes.contains(&finding.text))
 }
 
 pub(super) fn awaits_review(plan: &Plan) -> bool {

@@ -6,11 +6,13 @@
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::limits::LOSSES_MAX;
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::observation::UnsavedExit;
 use aegis_updates_model::plans::data_policy::{
     DataPolicy, MODEL_NAME_MAX, REVIEW_PAUSE, RehearsalReview,
 };
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
 
@@ -47,19 +49,25 @@ pub fn record(
     context: &mut Context<'_>,
     id: PlanId,
     node: &NodeName,
-    notes: &[String],
+    findings: Vec<NodeFinding>,
     pause: bool,
 ) -> Result<(), Refusal> {
+    let stores_kinds = state.head.version >= Cluster::SEVENTH;
     let plan = state.plan_mut(id)?;
     if let Some(progress) = plan.nodes.get_mut(node) {
-        for note in notes {
-            let note: String = note.chars().take(NOTE_CHARS_MAX).collect();
-            if !progress.data_notes.contains(&note) {
-                progress.data_notes.push(note);
+        let mut all = NodeFinding::join(&progress.data_notes, &progress.data_kinds);
+        for mut finding in findings {
+            finding.text = finding.text.chars().take(NOTE_CHARS_MAX).collect();
+            if all.iter().all(|it| it.text != finding.text) {
+                all.push(finding);
             }
         }
-        let excess = progress.data_notes.len().saturating_sub(NOTES_MAX);
-        progress.data_notes.drain(..excess);
+        all.drain(..all.len().saturating_sub(NOTES_MAX));
+        let (notes, kinds) = NodeFinding::split(all);
+        progress.data_notes = notes;
+        if stores_kinds {
+            progress.data_kinds = kinds;
+        }
         if pause
             && matches!(
                 progress.status,

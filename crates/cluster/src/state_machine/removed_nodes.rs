@@ -52,6 +52,7 @@ pub(crate) fn remember(state: &mut State, name: &NodeName) {
             out_of_rotation_since_run_ms: None,
             unreachable_since_run_ms: None,
             data_notes: Vec::new(),
+            data_kinds: Vec::new(),
             outlook: None,
             statements: None,
             ..progress.clone()

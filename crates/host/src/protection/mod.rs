@@ -50,12 +50,11 @@ use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::reasons::{Finding, Objection};
-use aegis_updates_model::data::routine::CHECKED;
 use aegis_updates_model::data::status::DataStatus;
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::fleet::observation::{Notice, Report};
-use aegis_updates_model::forecast::STRANDED_WRITES;
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::version::is_below;
 use aegis_updates_node::data::procedure::{self, Purpose};
 use aegis_updates_node::host_machine::{
@@ -177,15 +176,17 @@ impl Protector {
                     settings_notes
                         .extend(tried.map_err(|objection| session.explain(task, objection))?);
                     if let (Ok(_), Some(version)) = (self.site.adapter.as_aegis(), &task.version) {
-                        outcome.notes.extend(untested_note(version));
+                        outcome
+                            .notes
+                            .extend(untested_note(version).map(NodeFinding::notice));
                     }
                     if !task.is_rollback {
                         let notes = session.store_notes().await;
-                        outcome.notes.extend(notes.iter().map(ToString::to_string));
+                        outcome.notes.extend(notes.iter().map(NodeFinding::notice));
                     }
                 }
                 if self.site.strands_writes().await {
-                    outcome.notes.push(STRANDED_WRITES.to_owned());
+                    outcome.notes.push(NodeFinding::strands_writes());
                 }
                 outcome
             }
@@ -224,10 +225,10 @@ impl Protector {
                     )
                 });
                 if has_started && !is_skipped && session.state.records.last_reading().is_some() {
-                    outcome.notes.push(CHECKED.to_owned());
+                    outcome.notes.push(NodeFinding::checked());
                 }
                 let removed = session.take_removed().await;
-                outcome.notes.extend(removed.map(|it| it.to_string()));
+                outcome.notes.extend(removed.map(NodeFinding::notice));
                 outcome
             }
             DataEffect::Replay => {
@@ -239,9 +240,11 @@ impl Protector {
                 replayed.map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?
             }
         };
-        outcome.notes.append(&mut settings_notes);
+        outcome
+            .notes
+            .extend(settings_notes.iter().map(NodeFinding::notice));
         for note in &outcome.notes {
-            tracing::info!(effect = effect.name(), note);
+            tracing::info!(effect = effect.name(), note = note.text);
         }
         Ok(outcome)
     }

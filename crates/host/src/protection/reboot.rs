@@ -6,7 +6,7 @@ use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::data::unknown::Unknown;
-use aegis_updates_model::forecast::STRANDED_WRITES;
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_node::data::procedure::{self, RebootNote};
 use aegis_updates_node::host_machine::{DataOutcome, EffectOutput, Failure, FailureKind};
 use futures_util::future::join_all;
@@ -53,13 +53,13 @@ async fn export(protector: &Protector) -> Result<EffectOutput, Unknown> {
     }
     let mut unprotected = session.find_unprotected().await;
     unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
-    let mut texts = Vec::from_iter(notes.iter().map(ToString::to_string));
-    texts.extend(unprotected.iter().map(ToString::to_string));
+    let mut findings = Vec::from_iter(notes.iter().map(NodeFinding::notice));
+    findings.extend(unprotected.iter().map(NodeFinding::from));
     if site.strands_writes().await {
-        texts.push(STRANDED_WRITES.to_owned());
+        findings.push(NodeFinding::strands_writes());
     }
     Ok(EffectOutput::Data(DataOutcome {
-        notes: texts,
+        notes: findings,
         outlook: notes.iter().map(RebootNote::outlook).max(),
         ..DataOutcome::default()
     }))

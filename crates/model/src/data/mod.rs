@@ -8,7 +8,6 @@ pub mod layout;
 pub mod other_files;
 pub mod reading;
 pub mod reasons;
-pub mod routine;
 pub mod shut_out;
 mod start;
 pub mod status;

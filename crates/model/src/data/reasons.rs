@@ -15,6 +15,7 @@ use super::unknown::{Unknown, WrongState};
 use crate::base::duration::format_duration;
 use crate::base::text::format_names;
 use crate::forecast::UNCOUNTED_POINTS;
+use crate::plans::findings::{FindingKind, NodeFinding};
 
 /// Measured times are rounded up to this, so that similar nodes report the same finding.
 const TIMING_STEP_MS: u64 = 5_000;
@@ -227,6 +228,23 @@ pub enum Finding {
         describe_kept(.copy)
     )]
     FewerAfterCrash { loss: Loss, copy: Option<CopyId> },
+}
+
+impl From<&Finding> for NodeFinding {
+    fn from(finding: &Finding) -> Self {
+        let kind = match finding {
+            Finding::Forgotten(data) => FindingKind::Forgets { data: data.clone() },
+            Finding::Carried(export) => FindingKind::Carried {
+                secrets: export.secrets,
+            },
+            Finding::ReportsVersion(_)
+            | Finding::RollbackRestart { .. }
+            | Finding::WillCarry(_)
+            | Finding::RollbackConverts { .. } => FindingKind::Detail,
+            _ => FindingKind::Notice,
+        };
+        Self::new(kind, finding)
+    }
 }
 
 impl Finding {

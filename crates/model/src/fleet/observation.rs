@@ -9,6 +9,7 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName};
 use crate::data::status::LostData;
+use crate::plans::findings::{FindingKind, NodeFinding};
 use crate::plans::outlook::Outlook;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
@@ -63,7 +64,13 @@ pub enum Report {
     Stopped,
     /// Findings of the data checks. `pause` is set if replicated writes were dropped, or if a
     /// rehearsal needs the review that its plan requested.
-    Data { notes: Vec<String>, pause: bool },
+    Data {
+        notes: Vec<String>,
+        /// The kind of each note. Every member ignores it below cluster version 7.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        kinds: Vec<FindingKind>,
+        pause: bool,
+    },
     /// The newest generation ended with this result, and no older one is running on the host.
     /// `used_restart_permit` is set if the generation acted on its restart permit.
     #[serde(rename = "Answered")]
@@ -80,6 +87,17 @@ pub enum Report {
     Statements(Judgement),
     /// The rollback succeeded only without the host's firewall rules. Needs cluster version 6.
     SteppedAside,
+}
+
+impl Report {
+    pub fn data(findings: Vec<NodeFinding>, pause: bool) -> Self {
+        let (notes, kinds) = NodeFinding::split(findings);
+        Self::Data {
+            notes,
+            kinds,
+            pause,
+        }
+    }
 }
 
 /// The result of one generation.

@@ -16,6 +16,7 @@ pub mod data_policy;
 pub mod deadlines;
 pub mod edit;
 pub mod estimate;
+pub mod findings;
 pub mod gates;
 pub mod hold;
 pub mod max_unavailable;

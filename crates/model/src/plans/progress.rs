@@ -199,6 +199,9 @@ pub struct Progress {
     /// What the data checks found on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_notes: Vec<String>,
+    /// The kind of each note. Needs cluster version 7.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub data_kinds: Vec<super::findings::FindingKind>,
     /// What those notes or the host's failure imply. Needs cluster version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<crate::plans::outlook::Outlook>,
@@ -463,6 +466,7 @@ impl Progress {
             has_served: false,
             backup: None,
             data_notes: Vec::new(),
+            data_kinds: Vec::new(),
             outlook: None,
             statements: None,
             paused_for_statements: false,

@@ -23,6 +23,7 @@ use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
 use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::version::is_below;
@@ -76,7 +77,7 @@ pub struct DataOutcome {
     /// Only `Protect` sets this.
     pub protection: Protection,
     /// Findings for the operator.
-    pub notes: Vec<String>,
+    pub notes: Vec<NodeFinding>,
     /// Replicated writes were dropped or a rehearsal needs a review, so the plan must pause.
     pub pause: bool,
     pub lost: Vec<LostData>,
@@ -111,7 +112,7 @@ impl DataOutcome {
             _ => None,
         });
         Self {
-            notes: findings.iter().map(Finding::to_string).collect(),
+            notes: findings.iter().map(NodeFinding::from).collect(),
             lost: lost.collect(),
             has_unsaved_exit: findings.contains(&Finding::UnsavedExit),
             ..Self::default()
@@ -298,7 +299,7 @@ pub(super) fn report_outcome(context: &mut StepContext, outcome: DataOutcome) {
         exits::report_unsaved(context, UnsavedExit::Unconfirmed);
     }
     if pause || !notes.is_empty() {
-        reports::report(context, Report::Data { notes, pause });
+        reports::report(context, Report::data(notes, pause));
     }
     if outcome.has_stepped_aside {
         fence::report_own_fault(context);

@@ -13,6 +13,7 @@ use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{IntentResult, Report};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::deadlines::InFlight;
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
 
@@ -93,17 +94,15 @@ pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
 /// Reports the failure, because the drain of an unhealthy database continues without its export.
 pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
     let note = RebootNote::NotExported(Unknown::failed(&failure.detail));
-    report_notes(context, vec![note.to_string()], Some(note.outlook()));
+    report_notes(
+        context,
+        vec![NodeFinding::notice(&note)],
+        Some(note.outlook()),
+    );
 }
 
-fn report_notes(context: &mut StepContext, notes: Vec<String>, outlook: Option<Outlook>) {
-    reports::report(
-        context,
-        Report::Data {
-            notes,
-            pause: false,
-        },
-    );
+fn report_notes(context: &mut StepContext, notes: Vec<NodeFinding>, outlook: Option<Outlook>) {
+    reports::report(context, Report::data(notes, false));
     reports::attach_outlook(context, outlook);
 }
 

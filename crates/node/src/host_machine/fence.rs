@@ -3,6 +3,7 @@
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::fleet::observation::Report;
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::progress::Step;
 use serde::{Deserialize, Serialize};
 
@@ -98,8 +99,8 @@ pub(super) fn last_attempt_started(context: &mut StepContext) {
 
 /// Reports that the database has recovered once the rules were gone.
 pub(super) fn report_own_fault(context: &mut StepContext) {
-    let (notes, pause) = (vec![STEPPED_ASIDE.to_owned()], false);
-    reports::report(context, Report::Data { notes, pause });
+    let findings = vec![NodeFinding::notice(STEPPED_ASIDE)];
+    reports::report(context, Report::data(findings, false));
     let applied = context.memory.applied.as_ref();
     if applied.is_some_and(|it| it.can_report_own_fault) {
         reports::report(context, Report::SteppedAside);

@@ -7,7 +7,7 @@ import {
 import { isRoutine, summaryEntries } from "./summary.js";
 
 /**
- * @typedef {{node: string, status: string, detail: ?string, data_notes: string[],
+ * @typedef {{node: string, status: string, detail: ?string, findings: import("./summary.js").Finding[],
  *   rollback_target: ?{version: string}}} PlanNode
  * @typedef {{id: string, kind: string, version: ?string, status: string, detail: ?string, creator: string,
  *   approved_by: string[], created_at: ?string, ended_at: ?string, took_ms: ?number, takes_back: ?string,
@@ -92,7 +92,7 @@ function groupNodes({ nodes }, textsOf) {
 
 /** @param {Plan} plan */
 function dataFindings(plan) {
-  const findings = groupNodes(plan, (node) => node.data_notes.filter((note) => plan.data_policy?.rehearse_only || !isRoutine(note)));
+  const findings = groupNodes(plan, (node) => node.findings.filter((it) => plan.data_policy?.rehearse_only || !isRoutine(it)).map((it) => it.text));
   return [...new Set(findings.map(([, nodes]) => nodes))].flatMap((group) => {
     const rows = findings.filter(([, nodes]) => nodes === group).map(([note]) => element("li", {}, ...withCode(note)));
     return [element("h3", {}, `Data on ${group}`), element("ul", { className: "findings" }, ...rows)];
@@ -302,7 +302,7 @@ async function planView(id, summary) {
  */
 function rehearsalResult(plan, node, reported) {
   const failure = node.detail?.includes("rehears") ? [causeOf(node.detail)] : [];
-  const findings = [...(reported ? [reported] : []), ...failure, ...node.data_notes];
+  const findings = [...(reported ? [reported] : []), ...failure, ...node.findings.map((it) => it.text)];
   if (findings.length) return findings.map(capital).join("\n");
   if (plan.data_policy?.skip_rehearsal) return "Skipped";
   return "None reported";

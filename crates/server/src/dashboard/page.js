@@ -290,7 +290,7 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
     const member = members.byName.get(node.node);
     const isLost = isUnreachable(node.node);
     const isLeader = member?.leads && !isLost && verdict !== "no_quorum";
-    const row = element("tr", { className: isLost ? "unreachable" : /^(unhealthy|not serving)/.test(node.doing) ? "ill" : "" },
+    const row = element("tr", { className: isLost ? "unreachable" : node.is_failing ? "ill" : "" },
       element("td", {},
         element("span", { className: `dot ${balancer}`, title }),
         element("a", { className: "name", textContent: node.node, href: `#node/${node.node}` }),

@@ -1,24 +1,16 @@
-// Adds up a plan's routine findings, as the CLI does in `watch/totals.rs`. The patterns are those of `data::routine`.
+// Adds up a plan's routine findings, as the CLI does in `watch/totals.rs`.
 
-/** @typedef {{node: string, status: string, data_notes: string[], crashes?: number}} PlanNode */
+/** @typedef {{type: string, secrets?: number, writes?: number, seconds?: number, data?: string[]}} FindingKind */
+/** @typedef {{text: string, kind: FindingKind}} Finding */
+/** @typedef {{node: string, status: string, findings: Finding[], crashes?: number}} PlanNode */
 
-const CHECKED = /^checked after the restart$/;
-const CARRIED = /^carried (\d*).* across the restart$/;
-const REPLAYED = /^replicated writes stored and replayed: (\d+)$/;
-const HELD = /^clients were held for at most (\d+) s$/;
-const DETAILS = [
-  /^the new binary reports version /,
-  /^restarting on the old binary took under /,
-  /^found .* to carry across the restart$/,
-  /^the old binary cannot read the .*, so a rollback converts them$/,
-  /^statements are steady: /,
-];
+const ROUTINE = ["checked", "carried", "replayed", "held", "detail"];
 
-/** @type {(note: string) => boolean} */
-export const isRoutine = (note) => [CHECKED, CARRIED, REPLAYED, HELD, ...DETAILS].some((pattern) => pattern.test(note));
+/** @type {(finding: Finding) => boolean} */
+export const isRoutine = ({ kind }) => ROUTINE.includes(kind.type);
 
-/** @type {(node: PlanNode, pattern: RegExp) => number[]} */
-const figures = (node, pattern) => node.data_notes.filter((note) => pattern.test(note)).map((note) => Number(pattern.exec(note)?.[1] ?? 0));
+/** @type {(node: PlanNode, type: string) => FindingKind[]} */
+const kinds = (node, type) => node.findings.map(({ kind }) => kind).filter((kind) => kind.type === type);
 
 /** @type {(counts: number[], noun: string, verb: string) => string} */
 const counted = (counts, noun, verb) => {
@@ -34,18 +26,18 @@ const counted = (counts, noun, verb) => {
  */
 export function summaryEntries({ nodes, ended_at: endedAt, cost }, few, formatDuration) {
   if (!endedAt || !cost.away_most) return [];
-  const [checked, held] = [CHECKED, HELD].map((pattern) => {
-    const done = nodes.filter((it) => ["Updated", "RolledBack"].includes(it.status) && figures(it, pattern).length > 0);
+  const [checked, held] = ["checked", "held"].map((type) => {
+    const done = nodes.filter((it) => ["Updated", "RolledBack"].includes(it.status) && kinds(it, type).length > 0);
     return done.length > 1 && done.length === nodes.length ? "every node of the plan" : done.length > 0 && few(done.map((it) => it.node));
   });
   const data = [
     checked && `checked on ${checked}`,
-    counted(nodes.flatMap((it) => figures(it, CARRIED).slice(-1)), "secret", "kept"),
-    counted(nodes.flatMap((it) => figures(it, REPLAYED)), "replicated write", "replayed"),
+    counted(nodes.flatMap((it) => kinds(it, "carried").slice(-1)).map((it) => it.secrets ?? 0), "secret", "kept"),
+    counted(nodes.flatMap((it) => kinds(it, "replayed")).map((it) => it.writes ?? 0), "replicated write", "replayed"),
   ];
   const clients = [
-    held && `held for at most ${Math.max(...nodes.flatMap((it) => figures(it, HELD)))} s on ${held}`,
-    nodes.some((it) => figures(it, /^a restart forgets: .*logins/).length > 0) && "they must log in again",
+    held && `held for at most ${Math.max(...nodes.flatMap((it) => kinds(it, "held")).map((it) => it.seconds ?? 0))} s on ${held}`,
+    nodes.some((it) => kinds(it, "forgets").some((kind) => kind.data?.includes("logins"))) && "they must log in again",
   ];
   const crashed = nodes.filter((it) => it.crashes);
   const crashes = crashed.map(({ node, crashes: count = 0 }) => `${node} crashed ${["once", "twice"][count - 1] ?? `${count} times`}`);

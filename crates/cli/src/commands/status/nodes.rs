@@ -85,6 +85,7 @@ fn large_cluster_lists_exceptions_first() {
             "serving"
         }
         .to_owned(),
+        is_failing: false,
         in_balancer: None,
         marked_down: false,
         for_ms: None,
@@ -104,6 +105,7 @@ fn long_version_is_truncated() {
         node: "db1".parse().unwrap(),
         version: Some("1".repeat(900_000)),
         doing: "serving".to_owned(),
+        is_failing: false,
         in_balancer: None,
         marked_down: false,
         for_ms: None,

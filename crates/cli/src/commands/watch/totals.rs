@@ -5,41 +5,40 @@ use std::collections::BTreeSet;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode};
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::text::{format_names, format_times};
-use aegis_updates_model::data::routine::{FORGETS, LOGINS, Routine};
+use aegis_updates_model::plans::findings::{FindingKind, LOGINS, NodeFinding};
 
 use crate::options::data_policy::notes;
 
-fn routine(node: &PlanNode) -> impl Iterator<Item = Routine> {
-    node.data_notes.iter().filter_map(|it| Routine::of(it))
+fn kinds(node: &PlanNode) -> impl Iterator<Item = FindingKind> {
+    node.effective_findings().into_iter().map(|it| it.kind)
 }
 
-fn forgotten(plan: &Plan) -> BTreeSet<&str> {
-    let notes = plan.nodes.iter().flat_map(|it| &it.data_notes);
-    notes
-        .filter_map(|it| it.strip_prefix(FORGETS))
-        .flat_map(|it| it.split(", "))
-        .collect()
+/// Returns what a restart forgets on any node.
+fn forgotten(plan: &Plan) -> BTreeSet<String> {
+    let data = |kind| match kind {
+        FindingKind::Forgets { data } => data,
+        _ => Vec::new(),
+    };
+    plan.nodes.iter().flat_map(kinds).flat_map(data).collect()
 }
 
 /// Formats the findings that are not routine, except those that `is_shown`. A rehearsal has nothing
 /// else to report, so it gets all of them.
 pub(in crate::commands) fn notable(
     plan: &Plan,
-    is_shown: impl Fn(&PlanNode, &str) -> bool,
+    is_shown: impl Fn(&PlanNode, &NodeFinding) -> bool,
 ) -> Vec<String> {
     let is_brief = !plan.data_policy.as_ref().is_some_and(|it| it.rehearse_only);
-    let forgets = FORGETS.to_owned() + &Vec::from_iter(forgotten(plan)).join(", ");
+    let forgets = NodeFinding::forgets(Vec::from_iter(forgotten(plan)));
+    let text_of = |finding: NodeFinding| match finding.kind {
+        FindingKind::Forgets { .. } => forgets.text.clone(),
+        _ => finding.text,
+    };
     let mut rest = plan.clone();
-    for (node, original) in rest.nodes.iter_mut().zip(&plan.nodes) {
-        node.data_notes
-            .retain(|it| !(is_shown(original, it) || is_brief && Routine::of(it).is_some()));
-        for note in node
-            .data_notes
-            .iter_mut()
-            .filter(|it| it.starts_with(FORGETS))
-        {
-            note.clone_from(&forgets);
-        }
+    for node in &mut rest.nodes {
+        let mut findings = node.effective_findings();
+        findings.retain(|it| !(is_shown(node, it) || is_brief && it.kind.is_routine()));
+        node.data_notes = findings.into_iter().map(text_of).collect();
     }
     notes(&rest)
 }
@@ -49,24 +48,24 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
     let (mut secrets, mut writes, mut seconds) = (0, 0, 0);
     for node in &plan.nodes {
         let mut carried = 0;
-        for finding in routine(node) {
+        for finding in kinds(node) {
             match finding {
-                Routine::Carried { secrets } => carried = secrets,
-                Routine::Replayed { writes: count } => writes += count,
-                Routine::Held { seconds: held } => seconds = held.max(seconds),
+                FindingKind::Carried { secrets } => carried = secrets,
+                FindingKind::Replayed { writes: count } => writes += count,
+                FindingKind::Held { seconds: held } => seconds = held.max(seconds),
                 _ => {}
             }
         }
         secrets += carried;
     }
     // A finding of a node that has failed since says nothing about its state now.
-    let nodes_with = |wanted: fn(Routine) -> bool| {
+    let nodes_with = |wanted: fn(FindingKind) -> bool| {
         let done = plan
             .nodes
             .iter()
             .filter(|it| matches!(it.status, NodeStatus::Updated | NodeStatus::RolledBack));
         let names = Vec::from_iter(
-            done.filter(|it| routine(it).any(wanted))
+            done.filter(|it| kinds(it).any(wanted))
                 .map(|it| it.node.as_str()),
         );
         match names.len() {
@@ -85,12 +84,12 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
         format_duration(plan.cost.longest_out_of_rotation_ms),
     );
     let data = [
-        nodes_with(|it| it == Routine::Checked).map(|nodes| format!("checked on {nodes}")),
+        nodes_with(|it| it == FindingKind::Checked).map(|nodes| format!("checked on {nodes}")),
         counted(secrets, "secret", "kept"),
         counted(writes, "replicated write", "replayed"),
     ];
     let clients = [
-        nodes_with(|it| matches!(it, Routine::Held { .. }))
+        nodes_with(|it| matches!(it, FindingKind::Held { .. }))
             .map(|nodes| format!("held for at most {seconds} s on {nodes}")),
         forgotten(plan)
             .contains(LOGINS)

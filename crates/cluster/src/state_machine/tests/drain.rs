@@ -59,6 +59,7 @@ fn most_severe_outlook_is_recorded_from_version_5() {
                 database: node.database.clone(),
                 report: Report::Data {
                     notes: vec!["any wording".to_owned()],
+                    kinds: Vec::new(),
                     pause: false,
                 },
                 outlook,

@@ -183,9 +183,9 @@ fn review_pauses_once_after_the_last_rehearsal_and_only_if_needed() {
             cluster
                 .report(number, Report::Preflight { rollback_target })
                 .unwrap();
-            let (notes, pause) = (Vec::new(), is_needed && number == 1);
+            let pause = is_needed && number == 1;
             cluster
-                .report(number, Report::Data { notes, pause })
+                .report(number, Report::data(Vec::new(), pause))
                 .unwrap();
             assert_eq!(cluster.status(), Status::InProgress);
             cluster

@@ -50,6 +50,7 @@ mod rejoin;
 mod ca_rotation;
 
 mod entries;
+mod findings;
 
 mod journal_text;
 

@@ -158,7 +158,7 @@ impl FenceControl {
         let mut lost = record.unreported.clone();
         lost.retain(pauses_plan);
         Ok(DataOutcome {
-            notes: std::mem::take(&mut record.notes),
+            notes: record.replace_findings(Vec::new()),
             pause: !lost.is_empty(),
             lost,
             has_stepped_aside,

@@ -115,12 +115,13 @@ impl RecordGuard<'_> {
             )
         };
         let may_withdraw = !notes.is_empty() && notes.iter().all(is_outage);
-        let (note_count, loss_count) = (self.notes.len(), self.unreported.len());
+        let findings = self.findings();
+        let loss_count = self.unreported.len();
         // They are recorded first, so that they remain if the caller is cancelled.
         self.note(notes);
         if may_withdraw && is_unreplicated(self.site).await {
             tracing::info!("no node replicates its writes, so none is missing");
-            self.notes.truncate(note_count);
+            self.replace_findings(findings);
             self.unreported.truncate(loss_count);
         }
     }
@@ -129,9 +130,10 @@ impl RecordGuard<'_> {
     pub fn note(&mut self, notes: impl IntoIterator<Item = Note>) {
         for note in notes {
             tracing::info!("{note}");
-            if self.notes.len() < NOTES_MAX {
-                self.notes.push(note.to_string());
-            }
+            let mut findings = self.findings();
+            findings.push((&note).into());
+            findings.truncate(NOTES_MAX);
+            self.replace_findings(findings);
             let loss = note.loss(self.accepts_loss);
             if loss.is_some() && note != Note::Down {
                 self.outage = None;

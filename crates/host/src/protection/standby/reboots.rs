@@ -56,8 +56,10 @@ impl RecordGuard<'_> {
             return;
         }
         tracing::info!("every peer was down during the outage too");
-        let (note, loss) = (Note::Down.to_string(), Note::Down.loss(false));
-        self.notes.retain(|it| *it != note);
+        let mut findings = self.findings();
+        findings.retain(|it| *it != (&Note::Down).into());
+        self.replace_findings(findings);
+        let loss = Note::Down.loss(false);
         self.unreported.retain(|it| Some(it) != loss.as_ref());
         self.outage = None;
     }

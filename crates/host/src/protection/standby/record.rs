@@ -17,6 +17,7 @@ use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_node::data::outage::Outage;
 use aegis_updates_node::data::replication::{Note, Report, Watch};
 use serde::{Deserialize, Serialize};
@@ -46,8 +47,10 @@ pub struct Record {
     /// Compares successive samples, to find periods in which nothing received the peers' writes.
     #[serde(rename = "watch")]
     pub(super) outage_detector: Watch,
-    /// The findings for the node's next `Replay`.
-    pub notes: Vec<String>,
+    /// The findings for the node's next `Replay`, in the two lists of `NodeFinding::split`.
+    notes: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    note_kinds: Vec<FindingKind>,
     /// The possible losses that have not reached the ledger.
     pub unreported: Vec<LostData>,
     /// The last plan that was active during this watch.
@@ -59,6 +62,19 @@ pub struct Record {
     /// The first outage behind an unreported loss, and its plan, as long as nothing else has caused one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) outage: Option<(PlanId, Outage)>,
+}
+
+impl Record {
+    pub fn findings(&self) -> Vec<NodeFinding> {
+        NodeFinding::join(&self.notes, &self.note_kinds)
+    }
+
+    /// Replaces the findings, and returns the previous ones.
+    pub fn replace_findings(&mut self, findings: Vec<NodeFinding>) -> Vec<NodeFinding> {
+        let previous = self.findings();
+        (self.notes, self.note_kinds) = NodeFinding::split(findings);
+        previous
+    }
 }
 
 /// The record in memory, which stays usable on a full disk.

@@ -8,6 +8,7 @@
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::data::{CLIENT_WAIT, LossCause, LostData};
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::{Progress, Status};
 use aegis_updates_model::plans::spec::Kind;
@@ -200,6 +201,17 @@ pub enum Note {
     Hung { for_ms: u64 },
     #[error("{0}")]
     Rows(RowFinding),
+}
+
+impl From<&Note> for NodeFinding {
+    fn from(note: &Note) -> Self {
+        let kind = match *note {
+            Note::Replayed(writes) => FindingKind::Replayed { writes },
+            Note::ClientsHeld { seconds } => FindingKind::Held { seconds },
+            _ => FindingKind::Notice,
+        };
+        Self::new(kind, note)
+    }
 }
 
 impl Note {

@@ -2,50 +2,50 @@
 
 use aegis_updates_model::data::carry::Export;
 use aegis_updates_model::data::reasons::Finding;
-use aegis_updates_model::data::routine::{FORGETS, LOGINS, Routine};
+use aegis_updates_model::plans::findings::{FindingKind, LOGINS, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
-use aegis_updates_model::released_text::outlook;
+use aegis_updates_model::released_text::{finding_kind, outlook};
 use aegis_updates_model::statements::{Baseline, judge};
 
 use super::RebootNote;
 use crate::data::evidence::replication::Note;
 
+/// A cluster below version 7 stores only the text, and must show the same summary.
 #[test]
-fn only_routine_findings_are_recognized() {
+fn findings_have_the_same_kind_as_their_text() {
+    use FindingKind::*;
     let export = Export {
         secrets: 4,
         has_settings: true,
     };
-    let forgotten = Finding::Forgotten(vec![LOGINS.to_owned()]).to_string();
-    assert_eq!(forgotten.strip_prefix(FORGETS), Some(LOGINS));
-    for (note, expected) in [
+    let data = vec!["streams".to_owned(), LOGINS.to_owned()];
+    let forgotten = NodeFinding::from(&Finding::Forgotten(data.clone()));
+    assert_eq!(forgotten, NodeFinding::forgets(data.clone()));
+    let of = |finding: Finding| NodeFinding::from(&finding);
+    let converts = Finding::RollbackConverts {
+        model: "documents".to_owned(),
+    };
+    for (finding, expected) in [
+        (NodeFinding::checked(), Checked),
+        (NodeFinding::strands_writes(), StrandsWrites),
+        (forgotten, Forgets { data }),
+        (of(Finding::Carried(export)), Carried { secrets: 4 }),
+        ((&Note::Replayed(3)).into(), Replayed { writes: 3 }),
         (
-            Finding::Carried(export).to_string(),
-            Some(Routine::Carried { secrets: 4 }),
+            (&Note::ClientsHeld { seconds: 2 }).into(),
+            Held { seconds: 2 },
         ),
-        (
-            Note::Replayed(3).to_string(),
-            Some(Routine::Replayed { writes: 3 }),
-        ),
-        (
-            Note::ClientsHeld { seconds: 2 }.to_string(),
-            Some(Routine::Held { seconds: 2 }),
-        ),
-        (
-            Finding::WillCarry(export).to_string(),
-            Some(Routine::Detail),
-        ),
-        (
-            Finding::RollbackRestart { took_ms: 1 }.to_string(),
-            Some(Routine::Detail),
-        ),
-        (Finding::RollbackWouldLose(Vec::new()).to_string(), None),
-        (Finding::RehearsalSkipped.to_string(), None),
-        (Note::ClientsRefused.to_string(), None),
-        (judge(Baseline::default(), None).to_string(), None),
-        (forgotten, None),
+        (of(Finding::WillCarry(export)), Detail),
+        (of(Finding::RollbackRestart { took_ms: 1 }), Detail),
+        (of(Finding::ReportsVersion("1.0.0".to_owned())), Detail),
+        (of(converts), Detail),
+        (of(Finding::RollbackWouldLose(Vec::new())), Notice),
+        (of(Finding::RehearsalSkipped), Notice),
+        ((&Note::ClientsRefused).into(), Notice),
+        (judge(Baseline::default(), None).into(), Notice),
     ] {
-        assert_eq!(Routine::of(&note), expected, "{note}");
+        assert_eq!(finding.kind, expected, "{finding:?}");
+        assert_eq!(finding_kind(&finding.text), expected, "{finding:?}");
     }
 }
 

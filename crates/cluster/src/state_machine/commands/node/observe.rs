@@ -17,6 +17,7 @@ pub use aegis_updates_model::fleet::observation::Observation as Observe;
 use aegis_updates_model::fleet::observation::{
     Database, IntentResult, Notice, Observation, Report,
 };
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::plan::{self, Plan};
 use aegis_updates_model::plans::progress::{Status, Step};
 use aegis_updates_model::plans::spec::{Binary, Kind};
@@ -113,9 +114,17 @@ impl Apply for Observation {
                 }
                 free_slot(state, context, &observation.node, *did_use_restart_permit)?;
             }
-            (Report::Data { notes, pause }, Some(plan)) => {
+            (
+                Report::Data {
+                    notes,
+                    kinds,
+                    pause,
+                },
+                Some(plan),
+            ) => {
                 record_outlook(state, observation, plan)?;
-                data_checks::record(state, context, plan, &observation.node, notes, *pause)?;
+                let findings = NodeFinding::join(notes, kinds);
+                data_checks::record(state, context, plan, &observation.node, findings, *pause)?;
             }
             (Report::Statements(judgement), Some(plan)) => {
                 statements::record(state, plan, &observation.node, *judgement)?;

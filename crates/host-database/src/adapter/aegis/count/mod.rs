@@ -19,8 +19,8 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::data::carry::SETTINGS;
 use aegis_updates_model::data::reading::{Count, Items, Reading};
-use aegis_updates_model::data::routine::LOGINS;
 use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::plans::findings::LOGINS;
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};

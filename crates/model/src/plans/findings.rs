@@ -1,0 +1,93 @@
+//! What a node's data checks have found, in the form that reports, plans and the API carry.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::released_text;
+
+/// In `FindingKind::Forgets`, if the database has users.
+pub const LOGINS: &str = "logins";
+
+/// One finding of a node's data checks.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct NodeFinding {
+    /// The sentence for operators. Its wording can change.
+    pub text: String,
+    pub kind: FindingKind,
+}
+
+/// What a finding means to a program, with the figures that a plan's summary adds up.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "type", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum FindingKind {
+    /// The data has passed its comparison after the restart.
+    Checked,
+    /// The secrets were imported after the restart.
+    Carried { secrets: u64 },
+    /// The replicated writes that arrived during the restart were delivered.
+    Replayed { writes: u64 },
+    /// Clients waited for at most this long, and none was refused.
+    Held { seconds: u64 },
+    /// A restart forgets these kinds of data, such as `logins`.
+    Forgets { data: Vec<String> },
+    /// A load balancer moves clients to a node that lacks their data.
+    StrandsWrites,
+    /// Only a rehearsal's report and `plan show` list it.
+    Detail,
+    /// A loss, a risk or a check that did not run. A kind from a later version is read as this one.
+    #[serde(other)]
+    Notice,
+}
+
+impl FindingKind {
+    /// Whether a summary adds the finding up or omits it, instead of showing its text.
+    pub const fn is_routine(&self) -> bool {
+        !matches!(
+            self,
+            Self::Forgets { .. } | Self::StrandsWrites | Self::Notice
+        )
+    }
+}
+
+impl NodeFinding {
+    pub fn new(kind: FindingKind, text: impl ToString) -> Self {
+        let text = text.to_string();
+        Self { text, kind }
+    }
+
+    pub fn notice(text: impl ToString) -> Self {
+        Self::new(FindingKind::Notice, text)
+    }
+
+    pub fn checked() -> Self {
+        Self::new(FindingKind::Checked, "checked after the restart")
+    }
+
+    pub fn strands_writes() -> Self {
+        Self::new(FindingKind::StrandsWrites, crate::forecast::STRANDED_WRITES)
+    }
+
+    pub fn forgets(data: Vec<String>) -> Self {
+        let text = format!("a restart forgets: {}", data.join(", "));
+        Self::new(FindingKind::Forgets { data }, text)
+    }
+
+    /// Pairs stored texts with their kinds. Released builds, and clusters below version 7, store no kinds.
+    pub fn join(texts: &[String], kinds: &[FindingKind]) -> Vec<Self> {
+        let finding = |(index, text): (usize, &String)| {
+            let kind = kinds.get(index).cloned();
+            Self::new(
+                kind.unwrap_or_else(|| released_text::finding_kind(text)),
+                text,
+            )
+        };
+        texts.iter().enumerate().map(finding).collect()
+    }
+
+    /// Returns the two lists that `join` reads. The texts keep the field that released builds know.
+    pub fn split(findings: Vec<Self>) -> (Vec<String>, Vec<FindingKind>) {
+        findings.into_iter().map(|it| (it.text, it.kind)).unzip()
+    }
+}
