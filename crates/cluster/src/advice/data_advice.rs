@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::data::CopyId;
 use aegis_updates_model::data::status::{DataStatus, LossCause, LostData};
 use aegis_updates_model::fleet::node::Node;
@@ -133,9 +134,18 @@ fn restore_help(state: &State, view: &ClusterView, node: &Node) -> Vec<Help> {
     }
     let plan = state.active_plan_of(name);
     let mut help = Vec::from_iter(plan.filter(|_| !models_by_copy.is_empty()).map(end_first));
+    // A restart is refused, or fails, while any of these is unhealthy.
+    let is_failing = |name: &&NodeName| sample(view, name).is_some_and(|it| !it.healthy);
+    let failing = Vec::from_iter(state.nodes.keys().filter(is_failing).map(NodeName::as_str));
     for (copy, models) in models_by_copy {
         let names = join_models(models.iter().copied(), " and ");
-        let when = format!("to restore {names} from copy {copy}, losing the later changes");
+        let mut when = format!("to restore {names} from copy {copy}, losing the later changes");
+        if !failing.is_empty() {
+            when = format!(
+                "once the database is healthy on {}, {when}",
+                format_names(&failing)
+            );
+        }
         let mut restart = Remedy::restart(&[name.as_str()]).help(when);
         let models = join_models(models, ",");
         restart.command += &format!(" --restore-copy {copy} --accept-loss {models}");

@@ -73,9 +73,10 @@ pub(crate) fn host_working_wait(
     if plan.nodes.get(&node.name).is_some_and(Progress::is_drained) {
         let until = plan.drain_expiry.map_or(0, |until| until.run_ms);
         let left_ms = until.saturating_sub(state.run_ms());
-        return match left_ms {
-            0 if !is_reachable(view, &node.name) => unreachable_wait(state, view, plan, &node.name),
-            _ => wait_reasons::drained(&node.name, left_ms),
+        return match (is_reachable(view, &node.name), left_ms) {
+            (true, _) => wait_reasons::drained(&node.name, left_ms),
+            (false, 0) => unreachable_wait(state, view, plan, &node.name),
+            (false, _) => wait_reasons::drained_and_unreachable(&node.name, left_ms),
         };
     }
     let Some(sample) = view.fresh_sample(&node.name) else {

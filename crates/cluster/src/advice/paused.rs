@@ -11,6 +11,7 @@ use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::{Direction, Plan, Status as PlanStatus};
 use aegis_updates_model::plans::progress::Status;
+use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_model::released_text::explain_code;
 
 use super::daemon_unit::UnitAction;
@@ -140,6 +141,10 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
         detail += &format!("; when resumed, it pauses once more, because {node}'s {judgement}");
     }
     let mut wait = Wait::needs_operator("paused", &id, detail);
+    let rolls_back = plan.strategy.on_node_failure != OnNodeFailure::Pause && plan.can_roll_back();
+    if plan.is_paused_for_alarm && rolls_back && obstacles.failed.is_empty() {
+        wait = wait.then("a node that fails during this pause still starts a rollback");
+    }
     // For each unreachable node: skip it, start its daemon or remove it.
     for UnreachableNode {
         node,

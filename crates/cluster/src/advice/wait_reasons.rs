@@ -228,6 +228,14 @@ pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
         )
 }
 
+/// Like `drained`, while the host is presumably down for its maintenance.
+pub(crate) fn drained_and_unreachable(node: &NodeName, left_ms: u64) -> Wait {
+    Wait {
+        detail: format!("{node} is drained, and its daemon is unreachable"),
+        ..drained(node, left_ms).then("the node returns to rotation if its host is back")
+    }
+}
+
 /// The plan is waiting for an unreachable host. `next` is what its strategy will do, and
 /// `can_be_skipped` is whether skipping the node would let it continue.
 pub fn host_unreachable(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {

@@ -12,7 +12,7 @@ use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::view::{Liveness, Sample};
 use aegis_updates_model::plans::plan::{Direction, Status};
 use aegis_updates_model::plans::progress::{self, Step};
-use aegis_updates_model::plans::spec::{Binary, Kind};
+use aegis_updates_model::plans::spec::{Binary, DrainExpiry, Kind};
 use aegis_updates_model::plans::strategy::OnNodeFailure;
 
 use super::fixture::{Fixture, name};
@@ -358,6 +358,23 @@ fn outage_is_reported_first() {
 }
 
 #[test]
+fn drained_node_is_not_ready_for_maintenance_while_its_host_is_down() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.progress(2).status = progress::Status::Updating {
+        step: Some(Step::Drained),
+    };
+    fixture.plan().drain_expiry = Some(DrainExpiry {
+        run_ms: 60_000,
+        wall_ms: 60_000,
+    });
+    let (plan, node) = (fixture.plan().clone(), fixture.node(2).clone());
+    let describe = |it: &Fixture| host_working_wait(&it.state, &it.view, &plan, &node).detail;
+    assert!(describe(&fixture).ends_with("ready for maintenance"));
+    fixture.set_unreachable(2, 10_000);
+    assert!(describe(&fixture).ends_with("its daemon is unreachable"));
+}
+
+#[test]
 fn drain_does_not_hide_mixed_versions() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().kind = Kind::Drain;
@@ -575,6 +592,17 @@ fn joined_node_has_time_to_start_its_daemon() {
     fixture.host(2).unreachable_for = Millis(31_000);
     assert!(single_wait(&fixture).detail.starts_with("n2 has joined"));
     assert!(needs_operator(&fixture));
+}
+
+#[test]
+fn only_a_pause_for_an_alarm_announces_the_rollback_of_a_failed_node() {
+    for is_alarm in [true, false] {
+        let mut fixture = Fixture::with_nodes(3);
+        fixture.plan().pause(false).unwrap();
+        fixture.plan().is_paused_for_alarm = is_alarm;
+        let next = single_wait(&fixture).next.unwrap_or_default();
+        assert_eq!(next.contains("starts a rollback"), is_alarm, "{next}");
+    }
 }
 
 #[test]
