@@ -8,11 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::carry::{Export, SETTINGS};
 use super::copy::CopyId;
-use super::fence::{CLIENT_WAIT, LAST_RETRY, SHORT_WAIT};
+use super::fence::{CLIENT_WAIT, LAST_RETRY, SHORT_WAIT, longest_wait};
 use super::reading::{Amount, Loss};
 use super::status::LostData;
 use super::unknown::{Unknown, WrongState};
-use crate::base::duration::format_duration;
+use crate::base::duration::{Millis, format_duration};
 use crate::base::text::format_names;
 use crate::forecast::UNCOUNTED_POINTS;
 use crate::plans::findings::{FindingKind, NodeFinding};
@@ -156,14 +156,14 @@ pub enum Finding {
     )]
     RollbackRestart { took_ms: u64 },
     #[error(
-        "direct clients will wait for {} during the restart, according to the rehearsal; check their timeouts",
-        format_duration(*.took_ms)
+        "direct clients will wait for {}; check their timeouts",
+        describe_wait(*.took_ms)
     )]
     LongWait { took_ms: u64 },
     #[error(
-        "direct clients will wait for {} during the restart, according to the rehearsal, so requests will fail: \
-         Aegis's own clients give up if a restart exceeds {LAST_RETRY}, and all clients are refused after {CLIENT_WAIT}",
-        format_duration(*.took_ms)
+        "direct clients will wait for {}, so requests will fail: Aegis's own clients give up if a restart exceeds \
+         {LAST_RETRY} (19s from Linux 6.5), and all clients are refused after {CLIENT_WAIT}",
+        describe_wait(*.took_ms)
     )]
     RequestsWillFail { took_ms: u64 },
     #[error("found {0} to carry across the restart")]
@@ -274,6 +274,14 @@ impl From<Unknown> for Objection {
     fn from(why: Unknown) -> Self {
         Self::Failed(why)
     }
+}
+
+fn describe_wait(restart_ms: u64) -> String {
+    format!(
+        "{} at worst during a restart of {}, according to the rehearsal",
+        format_duration(longest_wait(Millis(restart_ms)).0),
+        format_duration(restart_ms)
+    )
 }
 
 fn join<T: ToString>(parts: impl IntoIterator<Item = T>, separator: &str) -> String {

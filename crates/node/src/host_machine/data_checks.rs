@@ -413,8 +413,8 @@ mod tests {
         };
         for (took_ms, policy, notes, pause) in [
             (7_000, &reviewed, 0, false),
-            (19_000, &reviewed, 1, false),
-            (19_001, &reviewed, 1, true),
+            (15_000, &reviewed, 1, false),
+            (15_001, &reviewed, 1, true),
             (70_000, &DataPolicy::default(), 1, false),
         ] {
             let outcome = DataOutcome::from_rehearsal(Finding::of_wait(took_ms).as_slice(), policy);

@@ -4,6 +4,8 @@
 use std::time::Duration;
 
 use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::data::fence::longest_wait;
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::replication::{Note, pauses_plan};
 use aegis_updates_node::host_machine::DataOutcome;
@@ -134,10 +136,9 @@ impl FenceControl {
             if let Some(since) = since {
                 let held_ms = since.elapsed().as_millis() as u64;
                 tracing::info!(held_ms, "clients are let in again");
+                let seconds = longest_wait(Millis(held_ms)).as_duration().as_secs();
+                held = Some(Note::ClientsHeld { seconds });
             }
-            held = since.map(|it| Note::ClientsHeld {
-                seconds: it.elapsed().as_secs() + 1,
-            });
             if !listener.peers.is_empty() {
                 gaps = compare_for_plan(site, row_gaps).await.findings();
             }
