@@ -31,6 +31,16 @@ const EMPTY_VAULT_BYTES: u64 = 42;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Secrets(pub BTreeMap<String, String>);
 
+impl Secrets {
+    /// Returns the order of the import. Each write rewrites the whole vault, so a large secret slows
+    /// every write after it.
+    fn smallest_first(&self) -> Vec<(&String, &String)> {
+        let mut secrets = Vec::from_iter(&self.0);
+        secrets.sort_by_key(|(_, value)| value.len());
+        secrets
+    }
+}
+
 #[derive(Deserialize)]
 pub struct VaultStatus {
     #[serde(default)]
@@ -167,7 +177,7 @@ impl Aegis {
         let mut fenced_writes = Vec::new();
         let endpoint = self.batch_endpoint();
         // Simultaneous writes would share the vault's temporary file.
-        for (name, value) in &secrets.0 {
+        for (name, value) in secrets.smallest_first() {
             has_only_ours &= is_fenced();
             let current = if has_only_ours {
                 None
@@ -262,6 +272,15 @@ mod tests {
     use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
+
+    #[test]
+    fn import_writes_large_secrets_last() {
+        let secrets = [("a", "a long value"), ("b", "short"), ("c", "short")];
+        let secrets = secrets.map(|(name, value)| (name.to_owned(), value.to_owned()));
+        let secrets = Secrets(secrets.into());
+        let names = secrets.smallest_first().into_iter().map(|(name, _)| name);
+        assert_eq!(Vec::from_iter(names), ["b", "c", "a"]);
+    }
 
     #[test]
     fn empty_vault_has_no_time_of_writing() {
