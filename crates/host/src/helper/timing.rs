@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aegis_updates_host_database::adapter::aegis::Aegis;
 use aegis_updates_host_os::storage::copy::ThrottledWriter;
-use aegis_updates_model::data::timing::extrapolate_writes;
+use aegis_updates_model::data::timing::{VaultSize, extrapolate_writes};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -17,20 +17,15 @@ const COPY_SAMPLE_BYTES: u64 = 32 << 20;
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);
 /// With fewer writes, a stall that spans a few could become the median of half the sample.
 const IMPORT_SAMPLE_MIN: usize = 16;
+/// Aegis refuses a request of over 10 MB.
+const PLACEHOLDER_BYTES_MAX: usize = 9_000_000;
 
 /// Asks a trial to time the restart of one of its binaries.
-#[derive(Clone, Copy, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Timing {
     /// The index of that binary's step.
     pub step: usize,
     pub vault: Option<VaultSize>,
-}
-
-/// Describes the live vault. The secrets themselves never reach a trial.
-#[derive(Clone, Copy, Serialize, Deserialize)]
-pub struct VaultSize {
-    pub secrets: u64,
-    pub mean_bytes: usize,
 }
 
 /// Returns the time for a restart's copy of `bytes` into `directory`. The trial's own copy took
@@ -66,18 +61,19 @@ fn time_write(directory: &Path) -> io::Result<Duration> {
 ///
 /// A write that times out counts with its time. A refused write only ends the sample, because the
 /// restart itself judges a binary that refuses the import.
-pub(super) async fn time_secrets(aegis: &Aegis, vault: VaultSize) -> Duration {
+pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
+    let sizes = vault.value_sizes();
     let mut writes = Vec::new();
     // A binary that has kept the secrets needs no import.
     if aegis.has_secrets().await != Ok(true) {
         let endpoint = aegis.batch_endpoint();
-        let value = "x".repeat(vault.mean_bytes);
         let began = Instant::now();
-        for index in 0..vault.secrets {
+        for (index, size) in sizes.iter().enumerate() {
             if writes.len() >= IMPORT_SAMPLE_MIN && began.elapsed() >= IMPORT_SAMPLE_TIME {
                 break;
             }
             let name = format!("rehearsal-{index}");
+            let value = "x".repeat((*size as usize).clamp(1, PLACEHOLDER_BYTES_MAX));
             let sent = Instant::now();
             let written = aegis.write_secret(&endpoint, &name, &value).await;
             if written.is_err_and(|why| !why.is_interruption()) {
@@ -92,5 +88,5 @@ pub(super) async fn time_secrets(aegis: &Aegis, vault: VaultSize) -> Duration {
     let scale = vault.secrets as f64 / names.len().max(1) as f64;
     // Each secret is read before the stop, and again after the start.
     let reads = began.elapsed().mul_f64(2.0 * scale);
-    reads + extrapolate_writes(&writes, vault.secrets)
+    reads + extrapolate_writes(&writes, &sizes)
 }

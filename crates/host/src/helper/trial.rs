@@ -304,8 +304,9 @@ async fn run_steps(
             Err(why) => Err(why),
         };
         result.iter().for_each(|reading| known_items.add(reading));
-        let timing = trial.timing.filter(|it| it.step == index && result.is_ok());
-        if let Some(vault) = timing.and_then(|it| it.vault) {
+        let timing = trial.timing.as_ref();
+        let timing = timing.filter(|it| it.step == index && result.is_ok());
+        if let Some(vault) = timing.and_then(|it| it.vault.as_ref()) {
             // The next binary finds a vault that this one has written, as it would after an import.
             times.secrets = time_secrets(adapter.as_aegis()?, vault).await;
         }

@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use aegis_updates_host_database::adapter::aegis::Aegis;
 use aegis_updates_host_database::adapter::aegis::count::models::USERS;
-use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
+use aegis_updates_host_database::adapter::aegis::vault::{self, VAULT_MODEL};
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
-use aegis_updates_model::data::timing::RestartTimes;
+use aegis_updates_model::data::timing::{RestartTimes, VaultSize};
 use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_node::data::procedure::{self, Prepared};
 
+use super::live_files::inspector;
 use super::session::Session;
-use crate::helper::timing::{Timing, VaultSize};
+use crate::helper::timing::Timing;
 
-/// This many secrets are read to find their mean size. Reading all would flood the vault's audit log.
+/// This many secrets are read to find their sizes. Reading all would flood the vault's audit log.
 const SIZE_SAMPLE: usize = 64;
-/// The size that is assumed if they cannot be read.
-const USUAL_SECRET_BYTES: usize = 64;
-/// The import of fewer secrets is too short to time.
+/// The import of fewer secrets is too short to time, unless their file has `TIMED_BYTES_MIN`.
 const TIMED_SECRETS_MIN: u64 = 16;
+const TIMED_BYTES_MIN: u64 = 1 << 20;
 
 /// The outcome of the last rehearsal, for the health samples.
 #[derive(Default)]
@@ -127,15 +127,27 @@ impl Session<'_> {
     async fn vault_size(&self) -> Option<VaultSize> {
         let aegis = self.site.adapter.as_aegis().ok()?;
         let secrets = self.observations.secrets;
-        if !self.site.carries_secrets || secrets < TIMED_SECRETS_MIN {
+        if !self.site.carries_secrets || secrets == 0 {
             return None;
         }
-        // The number of secrets matters most, so the import is timed even if their size is unknown.
-        let mean_bytes = mean_secret_bytes(aegis).await;
+        let file_bytes = self.vault_file_bytes().await;
+        if secrets < TIMED_SECRETS_MIN && file_bytes.unwrap_or(0) < TIMED_BYTES_MIN {
+            return None;
+        }
         Some(VaultSize {
             secrets,
-            mean_bytes: mean_bytes.unwrap_or(USUAL_SECRET_BYTES),
+            sample: sample_secret_sizes(aegis).await.unwrap_or_default(),
+            file_bytes,
         })
+    }
+
+    async fn vault_file_bytes(&self) -> Option<u64> {
+        let path = self.state.location()?.path;
+        if let Ok(bytes) = inspector(&path).and_then(vault::file_bytes) {
+            return bytes;
+        }
+        // The daemon's sandbox hides the directory.
+        Box::pin(self.survey()).await.ok()??.vault_bytes
     }
 
     /// Records how long the restart will take, if a trial has timed it. Returns a finding if that is long.
@@ -185,11 +197,10 @@ impl Session<'_> {
     }
 }
 
-async fn mean_secret_bytes(aegis: &Aegis) -> Option<usize> {
+async fn sample_secret_sizes(aegis: &Aegis) -> Option<Vec<u64>> {
     let names = aegis.list_secrets().await.ok()?;
     let stride = names.len().div_ceil(SIZE_SAMPLE).max(1);
     let names: Vec<String> = names.into_iter().step_by(stride).collect();
     let values = aegis.read_each(&names).await.ok()?;
-    let bytes: usize = values.iter().flatten().map(String::len).sum();
-    bytes.checked_div(values.len())
+    Some(values.iter().flatten().map(|it| it.len() as u64).collect())
 }

@@ -24,22 +24,75 @@ impl RestartTimes {
     }
 }
 
-/// Returns the time for `total` writes, given those of the first ones.
-///
-/// Each write rewrites the whole vault, so its time grows linearly. The line goes through the medians
-/// of the sample's two halves, so that one stall is not multiplied.
-pub fn extrapolate_writes(sample: &[Duration], total: u64) -> Duration {
-    if sample.len() < 2 {
-        return median(sample).mul_f64(total as f64);
+/// What Aegis stores beside each secret, in bytes of a value that would take the same space.
+const RECORD_BYTES: u64 = 100;
+/// The vault's file has each encrypted byte as a JSON number and a comma.
+const STORED_BYTES_PER_BYTE: f64 = 3.57;
+
+/// Describes the live vault. The secrets themselves never reach a trial.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct VaultSize {
+    pub secrets: u64,
+    /// The sizes of some of the values. Empty if they cannot be read.
+    pub sample: Vec<u64>,
+    pub file_bytes: Option<u64>,
+}
+
+impl VaultSize {
+    /// Estimates the size of each value, in the order of the import.
+    ///
+    /// The sample gives their distribution, and the file their total. What the sample does not
+    /// explain is a few large secrets, which are imported last, or old versions, which are not
+    /// imported. It therefore counts only for the last write.
+    pub fn value_sizes(&self) -> Vec<u64> {
+        let total = self.file_bytes.map(|bytes| {
+            let with_records = (bytes as f64 / STORED_BYTES_PER_BYTE).round() as u64;
+            with_records.saturating_sub(self.secrets * RECORD_BYTES)
+        });
+        let mut sample = self.sample.clone();
+        sample.sort_unstable();
+        let mut remaining = total.unwrap_or(u64::MAX);
+        let mut sizes = Vec::new();
+        for index in 0..self.secrets {
+            let rank = index * sample.len() as u64 / self.secrets;
+            let size = match sample.get(rank as usize) {
+                Some(size) => remaining.min(*size),
+                None => total.unwrap_or(0) / self.secrets,
+            };
+            remaining -= size;
+            sizes.push(size);
+        }
+        if let Some(last) = sizes.last_mut().filter(|_| total.is_some()) {
+            *last += remaining;
+        }
+        sizes
     }
+}
+
+/// Returns the time to write values of these `sizes`, given the times of the first writes.
+///
+/// Each write rewrites the whole vault, so its time grows linearly with the vault's size. The line
+/// goes through the medians of the sample's two halves, so that one stall is not multiplied.
+pub fn extrapolate_writes(sample: &[Duration], sizes: &[u64]) -> Duration {
+    if sample.len() >= sizes.len() {
+        return sample.iter().sum();
+    }
+    if sample.len() < 2 {
+        return median(sample).mul_f64(sizes.len() as f64);
+    }
+    let vault_sizes = Vec::from_iter(sizes.iter().scan(0_u64, |stored, size| {
+        *stored += size + RECORD_BYTES;
+        Some(*stored as f64)
+    }));
     let (earlier, later) = sample.split_at(sample.len() / 2);
-    let sampled = sample.len() as f64;
-    let total = total as f64;
+    let earlier_size = vault_sizes[earlier.len() / 2];
+    let later_size = vault_sizes[earlier.len() + later.len() / 2];
     let growth = median(later).saturating_sub(median(earlier));
-    let growth_per_write = growth.as_secs_f64() / (sampled / 2.0);
-    let writes_to_middle = total / 2.0 - sampled / 4.0;
-    let middle_write = median(earlier).as_secs_f64() + growth_per_write * writes_to_middle;
-    Duration::try_from_secs_f64(middle_write * total).unwrap_or_default()
+    let seconds_per_byte = growth.as_secs_f64() / (later_size - earlier_size);
+    let earlier_seconds = median(earlier).as_secs_f64();
+    let write = |size: &f64| earlier_seconds + seconds_per_byte * (size - earlier_size);
+    Duration::try_from_secs_f64(vault_sizes.iter().map(write).sum()).unwrap_or_default()
 }
 
 fn median(times: &[Duration]) -> Duration {
@@ -59,7 +112,7 @@ mod tests {
             let actual: Duration = (0..2_000).map(write).sum();
             let mut sample: Vec<_> = (0..200).map(write).collect();
             sample[170] += Duration::from_secs(1);
-            let ratio = extrapolate_writes(&sample, 2_000).div_duration_f64(actual);
+            let ratio = extrapolate_writes(&sample, &[40; 2_000]).div_duration_f64(actual);
             assert!((0.98..1.02).contains(&ratio), "{growth_us}: {ratio}");
         }
     }
@@ -67,6 +120,45 @@ mod tests {
     #[test]
     fn single_write_stands_for_all() {
         let write = Duration::from_secs(3);
-        assert_eq!(extrapolate_writes(&[write], 10), write * 10);
+        assert_eq!(extrapolate_writes(&[write], &[40; 10]), write * 10);
+    }
+
+    #[test]
+    fn extrapolation_includes_large_values_after_the_sample() {
+        let sizes: Vec<u64> = [[40; 100], [50_000; 100]].concat();
+        let writes = Vec::from_iter(sizes.iter().scan(0_u64, |stored, size| {
+            *stored += size + RECORD_BYTES;
+            Some(Duration::from_nanos(500_000 + *stored * 20))
+        }));
+        let actual: Duration = writes.iter().sum();
+        let ratio = extrapolate_writes(&writes[..50], &sizes).div_duration_f64(actual);
+        assert!((0.98..1.02).contains(&ratio), "{ratio}");
+    }
+
+    #[test]
+    fn sizes_add_up_to_the_file_whatever_the_sample_has() {
+        let value_bytes = 500 * 40 + 220_000;
+        let stored = (value_bytes + 501 * RECORD_BYTES) as f64 * STORED_BYTES_PER_BYTE;
+        let with_large = [vec![220_000], vec![40; 63]].concat();
+        for (sample, typical) in [(vec![40; 64], 40), (with_large, 40), (Vec::new(), 479)] {
+            let vault = VaultSize {
+                secrets: 501,
+                sample,
+                file_bytes: Some(stored as u64),
+            };
+            let sizes = vault.value_sizes();
+            assert_eq!((sizes.len(), sizes[490]), (501, typical));
+            assert_eq!(sizes.iter().sum::<u64>(), value_bytes);
+        }
+    }
+
+    #[test]
+    fn sizes_follow_the_sample_without_a_file() {
+        let vault = VaultSize {
+            secrets: 4,
+            sample: vec![900, 10],
+            file_bytes: None,
+        };
+        assert_eq!(vault.value_sizes(), [10, 10, 900, 900]);
     }
 }

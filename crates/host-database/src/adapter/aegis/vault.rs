@@ -91,6 +91,13 @@ pub fn emptied_unix_ms<E>(
         .map(modified_unix_ms))
 }
 
+/// Returns the size of the file of the secrets, if there is one.
+pub fn file_bytes<E>(
+    inspect: impl Fn(&Path) -> Result<Option<Metadata>, E>,
+) -> Result<Option<u64>, E> {
+    Ok(inspect(Path::new(SECRETS_FILE))?.map(|file| file.len()))
+}
+
 fn modified_unix_ms(file: &Metadata) -> u64 {
     (file.mtime() * 1000 + file.mtime_nsec() / 1_000_000).cast_unsigned()
 }

@@ -57,6 +57,8 @@ pub struct Survey {
     pub vault_written_unix_ms: Option<u64>,
     /// When a vault without secrets was stored.
     pub vault_emptied_unix_ms: Option<u64>,
+    /// The size of the file of the secrets.
+    pub vault_bytes: Option<u64>,
     /// The database has no data directory, so there was nothing to survey.
     #[serde(skip)]
     pub(super) is_in_memory: bool,
@@ -130,6 +132,7 @@ impl Survey {
         survey.has_vault_key = data.inspect(Path::new("vault/vault.key"))?.is_some();
         survey.vault_written_unix_ms = vault::written_unix_ms(|path| data.inspect(path))?;
         survey.vault_emptied_unix_ms = vault::emptied_unix_ms(|path| data.inspect(path))?;
+        survey.vault_bytes = vault::file_bytes(|path| data.inspect(path))?;
         for (model, paths) in model_files {
             let files = ModelFiles::read(data, paths);
             if is_added(model) {
