@@ -3,6 +3,7 @@
 use aegis_updates_cluster::state_machine::hold_gates;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::fleet::view::Remarks;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::estimate::{self, Pace};
 use aegis_updates_model::plans::plan::{Plan, Status};
@@ -11,20 +12,29 @@ use aegis_updates_model::plans::{balancer_waits, progress};
 use super::ProgressSummary;
 use crate::nodes::Hosts;
 
-/// Estimates how long a plan takes for these nodes, from what their hosts have reported.
-pub(super) fn estimate_ms<'a>(
+fn remarks<'a>(hosts: &'a Hosts, node: &NodeName) -> Option<&'a Remarks> {
+    Some(&hosts.get(node)?.sample.as_ref()?.remarks)
+}
+
+fn estimate_ms(plan: &Plan, paces: &[Pace], deadlines: &Deadlines, state: &State) -> u64 {
+    let optional = balancer_waits::optional(plan, state.head.version);
+    estimate::duration(paces, plan.strategy.max_unavailable, deadlines, &optional).0
+}
+
+/// Estimates how long the rollback of these nodes takes, from what their hosts have reported. The
+/// hosts rehearse at the same time, before the first restart.
+pub(super) fn estimate_rollback_ms(
     plan: &Plan,
-    nodes: impl Iterator<Item = &'a NodeName>,
-    deadlines: &Deadlines,
+    nodes: &[NodeName],
     state: &State,
     hosts: &Hosts,
 ) -> u64 {
-    let paces = Vec::from_iter(nodes.map(|name| {
-        let sample = hosts.get(name).and_then(|it| it.sample.as_ref());
-        sample.map_or_else(Pace::default, |it| it.remarks.pace())
-    }));
-    let optional = balancer_waits::optional(plan, state.head.version);
-    estimate::duration(&paces, plan.strategy.max_unavailable, deadlines, &optional).0
+    let reports = || nodes.iter().map(|name| remarks(hosts, name));
+    let rehearsal_ms = reports().filter_map(|it| it?.rollback_rehearsal_ms).max();
+    let paces = reports().map(|it| it.map_or_else(Pace::default, Remarks::rollback_pace));
+    let deadlines = plan.strategy.deadlines.for_rollback();
+    let restarts_ms = estimate_ms(plan, &Vec::from_iter(paces), &deadlines, state);
+    restarts_ms.saturating_add(rehearsal_ms.unwrap_or(0))
 }
 
 impl ProgressSummary {
@@ -51,13 +61,9 @@ impl ProgressSummary {
         let first_drain_ms = plan.cost.first_drain_run_ms;
         // Until a node has finished, estimate the remaining time from the strategy and the rehearsals.
         let initial_estimate = || {
-            let total_ms = estimate_ms(
-                plan,
-                plan.nodes.keys(),
-                &plan.strategy.deadlines,
-                state,
-                hosts,
-            );
+            let pace = |name| remarks(hosts, name).map_or_else(Pace::default, Remarks::pace);
+            let paces = Vec::from_iter(plan.nodes.keys().map(pace));
+            let total_ms = estimate_ms(plan, &paces, &plan.strategy.deadlines, state);
             let elapsed_ms = first_drain_ms.map_or(0, |first_drain_ms| {
                 state.run_ms().saturating_sub(first_drain_ms)
             });

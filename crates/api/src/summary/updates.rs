@@ -12,7 +12,7 @@ use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::plans::plan::{Plan, Scope, Status};
 
-use super::plan_progress::estimate_ms;
+use super::plan_progress::estimate_rollback_ms;
 use super::{NewestUpdate, UnstartedUpdate};
 use crate::nodes::Hosts;
 use crate::plan::PlanStatus;
@@ -80,7 +80,6 @@ impl NewestUpdate {
         let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
             && targets_unchecked(state, plan).is_empty();
         let past_no_return = no_return::check(state, plan).is_err() && !is_restored;
-        let deadlines = plan.strategy.deadlines.for_rollback();
         let nodes_losing_writes = plan.nodes_losing_writes(&Scope::All).into_iter();
         let nodes_losing_writes = nodes_losing_writes
             .filter(|name| back.contains(name))
@@ -111,7 +110,7 @@ impl NewestUpdate {
                 .unwrap_or(plan)
                 .ended_wall_ms
                 .map(|ended| wall_ms.saturating_sub(ended)),
-            back_takes_ms: estimate_ms(plan, back.iter(), &deadlines, state, hosts),
+            back_takes_ms: estimate_rollback_ms(plan, &back, state, hosts),
             back,
             // An update that is rolled back while it is active serves as its own rollback plan.
             taken_back_by: taken_back_by

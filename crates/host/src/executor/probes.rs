@@ -298,6 +298,14 @@ impl Executor {
                     .protector
                     .as_ref()
                     .and_then(|it| it.last_rehearsal.restart_ms()),
+                rollback_rehearsal_ms: self
+                    .protector
+                    .as_ref()
+                    .and_then(|it| it.last_rehearsal.rollback_rehearsal_ms()),
+                rollback_restart_ms: self
+                    .protector
+                    .as_ref()
+                    .and_then(|it| it.last_rehearsal.rollback_restart_ms()),
                 skips_balancer_waits: self
                     .protector
                     .as_ref()

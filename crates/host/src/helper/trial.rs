@@ -271,6 +271,7 @@ async fn run_steps(
                     reading.contents.insert(model.clone(), content);
                 }
             }
+            times.digests = started.elapsed() - times.start - times.count;
             if let Some(job) = &trial.conversion {
                 let exported = conversion::export(job, adapter, &data, &data).await?;
                 reading.contents = exported.contents;

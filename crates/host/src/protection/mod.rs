@@ -32,6 +32,7 @@ pub mod preview;
 pub(crate) mod reboot;
 mod rehearsal;
 mod replacement;
+mod rollback_forecast;
 pub mod rows;
 mod runs;
 pub mod secrets;
@@ -47,6 +48,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
+use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::reasons::{Finding, Objection};
@@ -167,9 +169,8 @@ impl Protector {
                 let mut prepared =
                     prepared.map_err(|objection| session.explain(task, objection))?;
                 let deadlines = intent.map(|it| it.deadlines.clone()).unwrap_or_default();
-                prepared
-                    .findings
-                    .extend(session.record_forecast(task, &deadlines));
+                let long_wait = session.record_forecast(task, &deadlines, &prepared.findings);
+                prepared.findings.extend(long_wait);
                 let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
@@ -191,6 +192,8 @@ impl Protector {
                 outcome
             }
             DataEffect::Protect(task) => {
+                let forecast = &self.last_rehearsal.rollback;
+                forecast.locked().begin_restart(Instant::now());
                 if session.state.restart_coverage.is_none() {
                     self.fence.begin_timing();
                 }
@@ -212,6 +215,8 @@ impl Protector {
                 session.adopt_first_administrator().await;
                 let has_started = session.state.records.has_started();
                 let findings = procedure::verify(&mut session).await?;
+                let forecast = &self.last_rehearsal.rollback;
+                forecast.locked().end_restart(Instant::now());
                 let is_vault_loss =
                     |it: &Finding| matches!(it, Finding::Lost(it) if it.model == VAULT_MODEL);
                 if findings.iter().any(is_vault_loss) {

@@ -15,8 +15,10 @@ use aegis_updates_model::data::timing::{RestartTimes, VaultSize};
 use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_node::data::procedure::{self, Prepared};
+use tokio::time::Instant;
 
 use super::live_files::inspector;
+use super::rollback_forecast::RollbackForecast;
 use super::session::Session;
 use crate::helper::timing::Timing;
 
@@ -31,6 +33,7 @@ const TIMED_BYTES_MIN: u64 = 1 << 20;
 pub struct LastRehearsal {
     result: Mutex<Option<String>>,
     restart_ms: Mutex<Option<u64>>,
+    pub(super) rollback: Mutex<RollbackForecast>,
 }
 
 impl LastRehearsal {
@@ -42,6 +45,14 @@ impl LastRehearsal {
     /// Returns the forecast, if the rehearsal has timed a restart.
     pub fn restart_ms(&self) -> Option<u64> {
         *self.restart_ms.locked()
+    }
+
+    pub fn rollback_rehearsal_ms(&self) -> Option<u64> {
+        self.rollback.locked().rehearsal_ms()
+    }
+
+    pub fn rollback_restart_ms(&self) -> Option<u64> {
+        self.rollback.locked().restart_ms()
     }
 }
 
@@ -55,6 +66,8 @@ pub(super) struct Observations {
     pub conversion: Duration,
     times: Option<RestartTimes>,
     refuses_login: bool,
+    /// The time of the whole rehearsal.
+    rehearsal: Duration,
 }
 
 impl Observations {
@@ -96,10 +109,12 @@ impl Session<'_> {
         };
         record("not run");
         *last.restart_ms.locked() = None;
+        let began = Instant::now();
         let result = procedure::rehearse(self, task).await.and_then(|it| {
             self.check_trial_login(task, &it.findings)?;
             Ok(it)
         });
+        self.observations.rehearsal = began.elapsed();
         match &result {
             Ok(_) if self.state.records.survivors(task.target).is_some() => record("passed"),
             Err(
@@ -150,11 +165,13 @@ impl Session<'_> {
         Box::pin(self.survey()).await.ok()??.vault_bytes
     }
 
-    /// Records how long the restart will take, if a trial has timed it. Returns a finding if that is long.
+    /// Records how long the restart and its rollback will take, if a trial has timed the restart.
+    /// Returns a finding if that is long. `findings` are those of the rehearsal.
     pub(super) fn record_forecast(
         &self,
         task: &DataTask,
         deadlines: &Deadlines,
+        findings: &[Finding],
     ) -> Option<Finding> {
         let times = self.observations.times?;
         let is_hurried =
@@ -166,9 +183,12 @@ impl Session<'_> {
         };
         let probing = deadlines.health_interval.as_duration() * pauses;
         let live_count = self.observations.count.unwrap_or_default();
-        let forecast_ms = times
-            .client_wait(live_count + self.observations.conversion, probing)
-            .as_millis() as u64;
+        let restart = times.client_wait(live_count + self.observations.conversion, probing);
+        let forecast_ms = restart.as_millis() as u64;
+        let mut rollback = self.protector.last_rehearsal.rollback.locked();
+        rollback.add_rehearsal(self.observations.rehearsal, restart, task.is_rollback);
+        rollback.add_findings(findings, &times);
+        drop(rollback);
         tracing::info!(forecast_ms, ?live_count, ?times, "timed the restart");
         *self.protector.last_rehearsal.restart_ms.locked() = Some(forecast_ms);
         Finding::of_wait(forecast_ms).filter(|_| self.protector.fence.makes_clients_wait())

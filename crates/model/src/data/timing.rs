@@ -14,6 +14,9 @@ pub struct RestartTimes {
     pub secrets: Duration,
     /// The count after the start.
     pub count: Duration,
+    /// Reading the records for their digests, which a restart does only in a conversion.
+    #[serde(default)]
+    pub digests: Duration,
 }
 
 impl RestartTimes {
@@ -21,6 +24,18 @@ impl RestartTimes {
     pub fn client_wait(&self, before_stop: Duration, probing: Duration) -> Duration {
         let verification = probing.max(self.secrets + self.count);
         before_stop + self.stop + self.copy + self.start + verification
+    }
+
+    /// Returns how much longer a rollback takes than this restart. `old_restart` is the time to stop
+    /// the new binary and start the old one.
+    pub fn rollback_surplus(&self, old_restart: Duration, converts: bool) -> Duration {
+        let slower_start = old_restart.saturating_sub(self.stop + self.start);
+        if !converts {
+            return slower_start;
+        }
+        // A conversion exports the records, and then reads them back in a trial.
+        let trial = self.copy + self.start + self.count + self.digests;
+        slower_start + self.digests + trial
     }
 }
 
@@ -115,6 +130,22 @@ mod tests {
             let ratio = extrapolate_writes(&sample, &[40; 2_000]).div_duration_f64(actual);
             assert!((0.98..1.02).contains(&ratio), "{growth_us}: {ratio}");
         }
+    }
+
+    #[test]
+    fn rollback_adds_a_slower_start_and_a_conversion() {
+        let seconds = Duration::from_secs;
+        let times = RestartTimes {
+            stop: seconds(1),
+            copy: seconds(2),
+            start: seconds(3),
+            secrets: seconds(100),
+            count: seconds(4),
+            digests: seconds(5),
+        };
+        assert_eq!(times.rollback_surplus(seconds(2), false), seconds(0));
+        assert_eq!(times.rollback_surplus(seconds(10), false), seconds(6));
+        assert_eq!(times.rollback_surplus(seconds(4), true), seconds(19));
     }
 
     #[test]

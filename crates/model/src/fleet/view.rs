@@ -125,6 +125,10 @@ pub struct Remarks {
     pub rehearsal: Option<String>,
     /// How long a restart takes, according to the last rehearsal. Null if it ran no trial, and after a daemon restart.
     pub restart_ms: Option<u64>,
+    /// How long the rehearsal of a rollback would take. Null until a rehearsal has run a trial, and after a daemon restart.
+    pub rollback_rehearsal_ms: Option<u64>,
+    /// How long the restart of a rollback would take. Null until the daemon has timed or forecast a restart.
+    pub rollback_restart_ms: Option<u64>,
     /// Whether the host expects to skip the waits for a load balancer. Null from an older daemon.
     pub skips_balancer_waits: Option<bool>,
     /// Whether PM2's saved list names the node's private copy, while PM2 itself starts the shared file.
@@ -164,6 +168,13 @@ impl Remarks {
         Pace {
             restart_ms: self.restart_ms,
             skips_balancer_waits: self.skips_balancer_waits == Some(true),
+        }
+    }
+
+    pub fn rollback_pace(&self) -> Pace {
+        Pace {
+            restart_ms: self.rollback_restart_ms.or(self.restart_ms),
+            ..self.pace()
         }
     }
 

@@ -365,3 +365,38 @@ fn preview_and_status_estimate_the_same_time() {
     let progress = Summary::new(&read, inputs).progress.unwrap();
     assert_eq!(progress.left_ms, Some(preview.takes_ms));
 }
+
+#[test]
+fn rollback_estimate_has_the_slowest_rehearsal_and_every_restart() {
+    let world = completed();
+    let leader = world.log.leader.unwrap();
+    let state = &world.member(leader).state;
+    let estimate_ms = |rehearsal_ms: u64, restart_ms: u64| {
+        let mut view = world.view(leader);
+        for (factor, host) in (1_u64..).zip(view.hosts.values_mut()) {
+            if let Liveness::Recent { sample, .. } = &mut host.liveness {
+                let remarks = &mut Arc::make_mut(sample).remarks;
+                remarks.rollback_rehearsal_ms = Some(factor * rehearsal_ms);
+                remarks.rollback_restart_ms = Some(restart_ms);
+            }
+        }
+        let hosts = view.hosts.into_iter();
+        let inputs = SummaryInputs {
+            cluster: "c".to_owned(),
+            hosts: hosts.map(|(name, host)| (name, host.into())).collect(),
+            waits: Vec::new(),
+            has_leader: true,
+            peer_error: None,
+            wall_ms: state.head.clock.wall_ms,
+        };
+        let read = StateRead {
+            state: Arc::new(state.clone()),
+            stale_ms: None,
+        };
+        let update = Summary::new(&read, inputs).newest_update.unwrap();
+        update.back_takes_ms
+    };
+    let typical_ms = estimate_ms(0, 5_000);
+    assert_eq!(estimate_ms(10_000, 5_000), typical_ms + 30_000);
+    assert_eq!(estimate_ms(0, 12_000), typical_ms + 3 * 7_000);
+}

@@ -1,0 +1,91 @@
+//! Forecasts how long this node's rollback takes, for the estimate that precedes its confirmation.
+//!
+//! A rollback repeats the work of the update: a rehearsal and a restart. Both take longer if it
+//! converts data, or if the old binary starts more slowly.
+
+use std::time::Duration;
+
+use aegis_updates_model::data::reasons::Finding;
+use aegis_updates_model::data::timing::RestartTimes;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub(super) struct RollbackForecast {
+    rehearsal: Option<Duration>,
+    /// The last restart's forecast, and then its real time, which includes the process manager's.
+    restart: Option<Duration>,
+    restart_began: Option<Instant>,
+    surplus: Duration,
+}
+
+impl RollbackForecast {
+    pub(super) fn rehearsal_ms(&self) -> Option<u64> {
+        Some((self.rehearsal? + self.surplus).as_millis() as u64)
+    }
+
+    pub(super) fn restart_ms(&self) -> Option<u64> {
+        Some((self.restart? + self.surplus).as_millis() as u64)
+    }
+
+    /// Records a rehearsal that `took` this long, and its forecast of the `restart`. The times of a
+    /// rollback's own rehearsal already include the surplus.
+    pub(super) fn add_rehearsal(&mut self, took: Duration, restart: Duration, is_rollback: bool) {
+        self.rehearsal = Some(took);
+        self.restart = Some(restart);
+        if is_rollback {
+            self.surplus = Duration::ZERO;
+        }
+    }
+
+    /// Only an update's rehearsal tries the old binary. After any other, the earlier surplus stays.
+    pub(super) fn add_findings(&mut self, findings: &[Finding], times: &RestartTimes) {
+        let is_conversion = |it: &Finding| matches!(it, Finding::RollbackConverts { .. });
+        let converts = findings.iter().any(is_conversion);
+        for finding in findings {
+            if let Finding::RollbackRestart { took_ms } = finding {
+                self.surplus = times.rollback_surplus(Duration::from_millis(*took_ms), converts);
+            }
+        }
+    }
+
+    pub(super) fn begin_restart(&mut self, now: Instant) {
+        self.restart_began = Some(now);
+    }
+
+    pub(super) fn end_restart(&mut self, now: Instant) {
+        if let Some(began) = self.restart_began.take() {
+            self.restart = Some(now - began);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn forecast_follows_the_real_restart_and_keeps_the_surplus() {
+        let seconds = Duration::from_secs;
+        let figures = |it: &RollbackForecast| it.rehearsal_ms().zip(it.restart_ms());
+        let times = RestartTimes::default();
+        let mut forecast = RollbackForecast::default();
+        assert_eq!(figures(&forecast), None);
+
+        forecast.add_rehearsal(seconds(20), seconds(2), false);
+        forecast.add_findings(&[Finding::RollbackRestart { took_ms: 3_000 }], &times);
+        assert_eq!(figures(&forecast), Some((23_000, 5_000)));
+
+        let began = Instant::now();
+        forecast.begin_restart(began);
+        forecast.end_restart(began + seconds(12));
+        assert_eq!(figures(&forecast), Some((23_000, 15_000)));
+
+        // A `restart` does not try the old binary.
+        forecast.add_rehearsal(seconds(10), seconds(2), false);
+        forecast.add_findings(&[], &times);
+        assert_eq!(figures(&forecast), Some((13_000, 5_000)));
+
+        forecast.add_rehearsal(seconds(30), seconds(6), true);
+        assert_eq!(figures(&forecast), Some((30_000, 6_000)));
+    }
+}
