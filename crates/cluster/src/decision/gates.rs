@@ -15,7 +15,9 @@ use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::plans::gates::{BlockedGate, Gate};
 use aegis_updates_model::plans::plan::Plan;
 
-use crate::decision::{clock, group_problems, group_quorum, order, quorum, recovery, replication};
+use crate::decision::{
+    clock, group_problems, group_quorum, order, quorum, recovery, replication, window,
+};
 use crate::state_machine::gates;
 use crate::state_machine::gates::ObservedHealth;
 use crate::state_machine::state::State;
@@ -33,6 +35,9 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         // The replicated check would forecast the window's opening by the wrong clock.
         blocked.retain(|other| other.gate != Gate::Window);
         blocked.push(closed);
+    }
+    if blocked.iter().all(|other| other.gate != Gate::Window) {
+        blocked.extend(window::check_forecast(state, view, plan, node).err());
     }
     blocked.extend(membership(state, view, plan, node).err());
     blocked.extend(quorum::check_database_quorum(state, view, plan).err());

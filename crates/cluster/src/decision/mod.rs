@@ -32,6 +32,7 @@ mod recovery;
 mod replication;
 pub mod rollback;
 pub mod rollout;
+mod window;
 
 #[cfg(test)]
 mod tests;

@@ -25,6 +25,7 @@ mod replaced_binaries;
 mod replication;
 
 mod waits;
+mod window;
 
 mod ca_rotation;
 
