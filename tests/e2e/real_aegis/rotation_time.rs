@@ -23,7 +23,7 @@ use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use self::pm2::Pm2;
-use self::profile::{record_effects, record_steps};
+use self::profile::{record_effects, record_rollback_forecast, record_steps};
 use super::traffic::{Client, Model, Traffic};
 use super::{NEW, OLD, assert_nothing_missing, prebuilt_server, seed};
 use crate::balancers::haproxy::ShippedHaproxy;
@@ -124,7 +124,34 @@ async fn measure(size: Size, manager: Manager, rounds: u64) {
     print_medians(&benchmark, &samples);
     for name in ["roll", "rollback"] {
         print_ratios(&benchmark, &samples, name, &format!("{name}_copying"));
+        print_accuracy(
+            &benchmark,
+            &samples,
+            &format!("{name}_forecast"),
+            &format!("{name}_held"),
+        );
     }
+    print_accuracy(
+        &benchmark,
+        &samples,
+        "rollback_early_forecast",
+        "rollback_held",
+    );
+    print_accuracy(&benchmark, &samples, "rollback_estimate", "rollback_total");
+}
+
+/// Prints a forecast beside the real time, and whether it is within a factor of 1.5, or a second.
+fn print_accuracy(benchmark: &str, samples: &Samples, forecast: &str, real: &str) {
+    let median_of = |name: &str| samples.get(name).cloned().map(median);
+    let Some((forecast_ms, real_ms)) = median_of(forecast).zip(median_of(real)) else {
+        println!("measure {benchmark}: {forecast} or {real} was not recorded");
+        return;
+    };
+    let ratio = forecast_ms as f64 / real_ms as f64;
+    let is_accurate = ratio.max(ratio.recip()) <= 1.5 || forecast_ms.abs_diff(real_ms) <= 1_000;
+    println!(
+        "measure {benchmark}: {forecast}_ms={forecast_ms} {real}_ms={real_ms} ratio={ratio:.2} accurate={is_accurate}"
+    );
 }
 
 fn print_ratios(benchmark: &str, samples: &Samples, name: &str, script: &str) {
@@ -223,6 +250,9 @@ async fn roll_and_roll_back(
     let rollback = vec!["--yes", "rollback"];
     for (name, version, arguments) in [("roll", NEW, roll), ("rollback", OLD, rollback)] {
         data::wait_until_idle(data::database_pid(&cluster.hosts[0])).await;
+        if name == "rollback" {
+            record_rollback_forecast(&cluster, samples).await;
+        }
         let began = jiff::Timestamp::now();
         let update = run_cli_ok(&cluster, "n1", &arguments);
         time_update(&balancer, updated, version, name, update, samples).await;

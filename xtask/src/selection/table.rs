@@ -108,8 +108,9 @@ pub const TABLE: &[Selection] = table! {
     "measure away-large": Manual, WithAegis, e2e "real_aegis::rotation_time::large";
     // The same with little data, under PM2.
     "measure away-pm2": Manual, WithAegis, e2e "real_aegis::rotation_time::small_under_pm2";
-    // Time behind the fence with 1,000 secrets.
+    // Time behind the fence with 1,000 secrets, and with 500 small ones beside a large one.
     "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::thousand";
+    "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::small_beside_a_large_one";
     // Failed requests and the longest wait without a load balancer.
     "measure direct": Manual, WithAegis, e2e "real_aegis::rotation_time::direct::clients";
     // Time and memory of a rollback that converts documents.

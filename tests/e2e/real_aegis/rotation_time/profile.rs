@@ -9,7 +9,7 @@ use aegis_updates_testbed::journal::Journal;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::Samples;
+use super::{Samples, TIMEOUT};
 
 /// Records the steps since the journal was last read. Each lasts until its node enters the next one.
 pub(super) async fn record_steps(journal: &mut Journal, name: &str, samples: &mut Samples) {
@@ -23,6 +23,28 @@ pub(super) async fn record_steps(journal: &mut Journal, name: &str, samples: &mu
                 .entry(format!("{name}_step_{previous:?}"))
                 .or_default()
                 .push(record.at_ms - since_ms);
+        }
+    }
+}
+
+/// Records what the cluster expects of a rollback before it starts: its whole duration, and each
+/// node's restart. A baseline build may report neither.
+pub(super) async fn record_rollback_forecast(cluster: &Cluster, samples: &mut Samples) {
+    let summary = cluster.api.get("/summary", TIMEOUT).await.unwrap();
+    let nodes = cluster.api.get("/nodes", TIMEOUT).await.unwrap();
+    let mut figures = vec![(
+        "rollback_estimate",
+        &summary["newest_update"]["back_takes_ms"],
+    )];
+    for node in nodes["nodes"].as_array().unwrap() {
+        figures.push((
+            "rollback_early_forecast",
+            &node["remarks"]["rollback_restart_ms"],
+        ));
+    }
+    for (name, figure) in figures {
+        if let Some(ms) = figure.as_u64() {
+            samples.entry(name.to_owned()).or_default().push(ms);
         }
     }
 }

@@ -17,38 +17,64 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::profile::record_effects;
 use super::script::start_node;
-use super::{POLL_INTERVAL, Samples, add_samples, builds, print_medians, print_ratios};
+use super::{
+    POLL_INTERVAL, Samples, add_samples, builds, print_accuracy, print_medians, print_ratios,
+};
 use crate::real_aegis::traffic::Client;
 use crate::real_aegis::{NEW, OLD, prebuilt_server};
 
-const SECRETS: u64 = 1_000;
 /// The client gives up after this time and connects again, instead of waiting for its next SYN.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// A name and a value.
+type Secret = (String, String);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: cargo xtask measure away-secrets"]
 async fn thousand() {
+    measure("away-secrets", &short_secrets(1_000)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark: cargo xtask measure away-secrets"]
+async fn small_beside_a_large_one() {
+    let mut secrets = short_secrets(500);
+    secrets.push(("ca-bundle".to_owned(), "x".repeat(220_000)));
+    measure("away-secrets Mixed", &secrets).await;
+}
+
+fn short_secrets(count: u64) -> Vec<Secret> {
+    let secret = |number| (format!("s{number}"), format!("{number:040}"));
+    (0..count).map(secret).collect()
+}
+
+async fn measure(benchmark: &str, secrets: &[Secret]) {
     let [old, new] = [OLD, NEW].map(prebuilt_server);
     let mut samples = Samples::new();
     for _ in 0..env_number("N").unwrap_or(3) {
         for (prefix, updater) in builds() {
-            add_samples(&mut samples, &prefix, roll(&updater, &old, &new).await);
+            add_samples(
+                &mut samples,
+                &prefix,
+                roll(&updater, &old, &new, secrets).await,
+            );
         }
-        let script_ms = run_script(&old, &new).await;
+        let script_ms = run_script(&old, &new, secrets).await;
         samples
             .entry("roll_script".to_owned())
             .or_default()
             .push(script_ms);
     }
-    print_medians("away-secrets", &samples);
-    print_ratios("away-secrets", &samples, "roll", "roll_script");
+    print_medians(benchmark, &samples);
+    print_ratios(benchmark, &samples, "roll", "roll_script");
+    print_accuracy(benchmark, &samples, "roll_forecast", "roll_held");
 }
 
-async fn write_secrets(address: &str) {
+async fn write_secrets(address: &str, secrets: &[Secret]) {
     let client = builder(TlsTrust::NoCertificates).build().unwrap();
-    for number in 0..SECRETS {
-        let url = format!("http://{address}/api/v1/vault/secrets/s{number}");
-        let body = json!({ "value": format!("{number:040}") });
+    for (name, value) in secrets {
+        let url = format!("http://{address}/api/v1/vault/secrets/{name}");
+        let body = json!({ "value": value });
         let response = client.put(url).json(&body).send().await.unwrap();
         response.error_for_status().unwrap().bytes().await.unwrap();
     }
@@ -67,7 +93,7 @@ async fn time_closed(address: &str) -> u64 {
     }
 }
 
-async fn roll(updater: &Path, old: &Release, new: &Release) -> Samples {
+async fn roll(updater: &Path, old: &Release, new: &Release, secrets: &[Secret]) -> Samples {
     let mut tools = stage::tools(Timings::DEMO);
     tools.updater = updater.to_owned();
     let one_node = Options {
@@ -76,7 +102,7 @@ async fn roll(updater: &Path, old: &Release, new: &Release) -> Samples {
     };
     let cluster = stage::form(tools, one_node).await;
     let address = cluster.hosts[0].ports.database.address();
-    write_secrets(&address).await;
+    write_secrets(&address, secrets).await;
     let (release, url) = cluster.publish_existing(new).await.unwrap();
     let flags = [
         "--allow-downtime",
@@ -91,14 +117,14 @@ async fn roll(updater: &Path, old: &Release, new: &Release) -> Samples {
         time_closed(&address)
     );
     let vault = Client::new(address).get("vault/status").await.unwrap();
-    assert_eq!(vault["secret_count"], SECRETS);
+    assert_eq!(vault["secret_count"], secrets.len());
     let mut samples = Samples::from([("roll".to_owned(), vec![closed_ms])]);
     record_effects(&cluster, began, "roll", &mut samples);
     samples
 }
 
 /// The old process gets no secrets, because the new one could not read them anyway.
-async fn run_script(old: &Release, new: &Release) -> u64 {
+async fn run_script(old: &Release, new: &Release, secrets: &[Secret]) -> u64 {
     let directory = tempfile::tempdir().unwrap();
     let ports = [Port::lease().unwrap()];
     let mut process = start_node(directory.path(), &ports, 0, old).await;
@@ -106,6 +132,6 @@ async fn run_script(old: &Release, new: &Release) -> u64 {
     stage::signal(process.id().unwrap(), Signal::TERM);
     process.wait().await.unwrap();
     let _process = start_node(directory.path(), &ports, 0, new).await;
-    write_secrets(&ports[0].address()).await;
+    write_secrets(&ports[0].address(), secrets).await;
     began.elapsed().as_millis() as u64
 }
