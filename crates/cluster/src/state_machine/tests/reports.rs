@@ -364,6 +364,51 @@ fn update_that_allows_drift_clears_it_from_version_4() {
 }
 
 #[test]
+fn update_and_rollback_plan_clear_drift_from_version_7() {
+    for (version, kind, is_cleared) in [
+        (Cluster::SEVENTH, Kind::Update, true),
+        (Cluster::SIXTH, Kind::Update, false),
+        (Cluster::SEVENTH, Kind::Rollback, true),
+        (Cluster::SIXTH, Kind::Rollback, false),
+        (Cluster::SEVENTH, Kind::Restart, false),
+    ] {
+        let mut cluster = granted();
+        cluster.state.head.version = version;
+        cluster.plan().kind = kind;
+        let progress = cluster.plan().nodes.get_mut(&name(2)).unwrap();
+        progress.target = Some(new_binary());
+        cluster.node(2).drift = Some("replaced".to_owned());
+        cluster.node(2).database = healthy(new_binary());
+        let rejoin = Rejoin::SelfCheck;
+        let result = IntentResult::Updated { rejoin };
+        cluster.report_result(2, result, true).unwrap();
+        assert_eq!(cluster.node_status(2), "Updated");
+        let drift = &cluster.node(2).drift;
+        assert_eq!(drift.is_none(), is_cleared, "{kind:?} at {version}");
+    }
+}
+
+#[test]
+fn rollback_clears_drift_only_if_the_running_binary_is_installed() {
+    for (version, installed, is_cleared) in [
+        (Cluster::SEVENTH, old_binary(), true),
+        (Cluster::SEVENTH, new_binary(), false),
+        (Cluster::SIXTH, old_binary(), false),
+    ] {
+        let mut cluster = rolling_back();
+        cluster.state.head.version = version;
+        cluster.node(2).drift = Some("replaced".to_owned());
+        cluster.node(2).database = healthy(old_binary());
+        cluster.node(2).database.installed = Some(installed.digest);
+        let rejoin = Rejoin::SelfCheck;
+        let result = IntentResult::RolledBack { rejoin };
+        cluster.report_result(2, result, true).unwrap();
+        assert_eq!(cluster.node_status(2), "RolledBack");
+        assert_eq!(cluster.node(2).drift.is_none(), is_cleared);
+    }
+}
+
+#[test]
 fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
     let pauses = |change: fn(&mut TestCluster)| {
         let mut cluster = TestCluster::staging(3, Strategy::default());

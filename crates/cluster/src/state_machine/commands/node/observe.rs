@@ -291,26 +291,34 @@ fn confirm_update(
 ) -> Result<(), Refusal> {
     let name = &observation.node;
     if serves_binary(&observation.database, state.plan(plan)?.target_of(name)) {
-        clear_allowed_drift(state, context, name, plan)?;
+        clear_drift(state, context, name, plan)?;
         return transition_node(state, context, plan, name, |status| status.updated());
     }
     let detail = state.stored_text().update_unconfirmed();
     mark_failed(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
-/// Clears the drift of a node that a plan with `allow_drift` has verified on its installed binary.
-/// The operator has already consented to the change, so `node accept` would add nothing.
-fn clear_allowed_drift(
+/// Clears the drift of a node that the plan has verified on its installed binary. The plan has
+/// replaced the change, or the operator has consented to it, so `node accept` would add nothing.
+fn clear_drift(
     state: &mut State,
     context: &mut Context<'_>,
     name: &NodeName,
     plan: PlanId,
 ) -> Result<(), Refusal> {
     let database = &state.node(name)?.database;
-    if accepts_drift(state, state.plan(plan)?) && database.installed == database.digest {
+    let plan = state.plan(plan)?;
+    let is_settled = chooses_binary(state, plan) || accepts_drift(state, plan);
+    if is_settled && database.installed == database.digest {
         ClearDrift { node: name.clone() }.apply(state, context)?;
     }
     Ok(())
+}
+
+/// Returns whether the plan determines which binary its nodes run, whereas a restart keeps any
+/// that it finds. Always false before cluster version 7.
+fn chooses_binary(state: &State, plan: &Plan) -> bool {
+    state.head.version >= Cluster::SEVENTH && matches!(plan.kind, Kind::Update | Kind::Rollback)
 }
 
 /// Returns whether the plan's `allow_drift` takes the place of `node accept`.
@@ -341,6 +349,9 @@ fn confirm_rollback(
     let name = &observation.node;
     let target = progress(state, plan, name)?.rollback_target.clone();
     if serves_binary(&observation.database, target) {
+        if chooses_binary(state, state.plan(plan)?) {
+            clear_drift(state, context, name, plan)?;
+        }
         return transition_node(state, context, plan, name, |status| status.rolled_back());
     }
     let detail = state.stored_text().rollback_unconfirmed();
