@@ -50,13 +50,6 @@ pub(crate) fn not_leading() -> Wait {
         .then("the leader decides the next step")
 }
 
-pub fn no_leader(code: &str, why: &str) -> Wait {
-    let detail = format!("no leader is available: {why}");
-    Wait::new(WaitKind::Passing, code, None, detail)
-        .then("the plan continues when a majority of the voters is reachable")
-        .help_unit("on each unreachable host", UnitAction::Start)
-}
-
 /// `voter` is the only voter, whose host must be up.
 pub(crate) fn two_nodes(voter: &str) -> Wait {
     let detail =

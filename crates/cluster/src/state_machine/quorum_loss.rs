@@ -4,7 +4,7 @@
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::base::version::Cluster;
-use aegis_updates_model::plans::plan::{Direction, Scope, Status};
+use aegis_updates_model::plans::plan::{Direction, Plan, Scope, Status};
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::plans::strategy::OnQuorumLoss;
 
@@ -17,8 +17,7 @@ use crate::journal::fact::Fact;
 /// Applies the plan's `on_quorum_loss`: either pauses it, or starts the notice period after which
 /// it rolls back.
 ///
-/// The plan always pauses if a rollback would discard writes or start an old binary on converted
-/// data. A paused plan only records the loss, and a plan that is rolling back continues.
+/// A paused plan only records the loss, and a plan that is rolling back continues.
 pub(crate) fn handle_quorum_loss(
     state: &mut State,
     context: &mut Context<'_>,
@@ -38,24 +37,19 @@ pub(crate) fn handle_quorum_loss(
                 plan: id,
                 cause: cause.clone(),
             });
-            let loses_writes = !plan.nodes_losing_writes(&Scope::All).is_empty();
-            match plan.strategy.on_quorum_loss {
-                OnQuorumLoss::RollbackAll if !loses_writes && !plan.past_point_of_no_return => {
-                    let plan = state.plan_mut(id)?;
-                    plan.rollback_notice_until_run_ms =
-                        Some(run_ms.saturating_add(plan.strategy.rollback_notice.0));
-                    plan.detail = Some(text.rollback_notice(cause));
-                    Ok(())
-                }
-                OnQuorumLoss::RollbackAll | OnQuorumLoss::Pause => {
-                    transition_plan(state, context, id, |plan| {
-                        // `true`: quorum was lost.
-                        plan.pause(true)?;
-                        plan.detail = Some(format!("quorum was lost ({cause})"));
-                        Ok(())
-                    })
-                }
+            if rolls_back_after_loss(plan) {
+                let plan = state.plan_mut(id)?;
+                plan.rollback_notice_until_run_ms =
+                    Some(run_ms.saturating_add(plan.strategy.rollback_notice.0));
+                plan.detail = Some(text.rollback_notice(cause));
+                return Ok(());
             }
+            transition_plan(state, context, id, |plan| {
+                // `true`: quorum was lost.
+                plan.pause(true)?;
+                plan.detail = Some(format!("quorum was lost ({cause})"));
+                Ok(())
+            })
         }
         Status::Paused {
             direction: Direction::Forward,
@@ -70,6 +64,14 @@ pub(crate) fn handle_quorum_loss(
         }
         _ => Ok(()),
     }
+}
+
+/// Returns whether a loss of quorum rolls a running plan back, instead of pausing it. The plan
+/// always pauses if a rollback would discard writes or start an old binary on converted data.
+pub(crate) fn rolls_back_after_loss(plan: &Plan) -> bool {
+    plan.strategy.on_quorum_loss == OnQuorumLoss::RollbackAll
+        && plan.nodes_losing_writes(&Scope::All).is_empty()
+        && !plan.past_point_of_no_return
 }
 
 /// Treats a gap between commits as a quorum loss if it exceeds the grace period. `gap_description`

@@ -10,10 +10,10 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::view::{Liveness, Sample};
-use aegis_updates_model::plans::plan::{Direction, Status};
+use aegis_updates_model::plans::plan::{Direction, Plan, Status};
 use aegis_updates_model::plans::progress::{self, Step};
 use aegis_updates_model::plans::spec::{Binary, DrainExpiry, Kind};
-use aegis_updates_model::plans::strategy::OnNodeFailure;
+use aegis_updates_model::plans::strategy::{OnNodeFailure, OnQuorumLoss};
 
 use super::fixture::{Fixture, name};
 use crate::advice::attention::explain;
@@ -644,9 +644,36 @@ fn no_quorum_names_the_units_on_a_shared_host() {
     let fixture = Fixture::with_nodes(3);
     let wait = no_quorum(&fixture.state, &["n2", "n3"], None);
     let advised = commands(&wait);
-    assert_eq!(advised[0], "systemctl start aegis-updates@n2");
-    assert_eq!(advised[1], "systemctl start aegis-updates@n3");
-    assert!(advised[3].contains("cluster recover --config "));
+    assert_eq!(advised[1], "systemctl start aegis-updates@n2");
+    assert_eq!(advised[2], "systemctl start aegis-updates@n3");
+    assert!(advised[4].contains("cluster recover --config "));
+}
+
+#[test]
+fn no_quorum_predicts_what_a_long_outage_does_to_the_plan() {
+    let check = |change: fn(&mut Plan), expected: &str| {
+        let mut fixture = Fixture::with_nodes(3);
+        change(fixture.plan());
+        let wait = no_quorum(&fixture.state, &["n2", "n3"], None);
+        let next = wait.next.as_deref().unwrap();
+        assert!(next.starts_with(&format!("plan p-1 {expected} ")), "{next}");
+        fixture.commit(Command::Tick(Tick::after(60_000)));
+        let plan = fixture.plan();
+        let is_rolled_back = plan.rollback_notice_until_run_ms.is_some();
+        let is_paused = matches!(plan.status, Status::Paused { .. });
+        assert_eq!(is_rolled_back, expected == "is rolled back");
+        assert_eq!(is_paused, expected.contains("pause"));
+        assert_eq!(commands(&wait)[0].contains("pause p-1"), is_rolled_back);
+    };
+    check(|_| {}, "is rolled back");
+    check(|it| it.kind = Kind::Restart, "is rolled back");
+    check(
+        |it| it.strategy.on_quorum_loss = OnQuorumLoss::Pause,
+        "pauses",
+    );
+    check(|it| it.past_point_of_no_return = true, "pauses");
+    check(|it| it.pause(false).unwrap(), "stays paused");
+    check(|it| it.kind = Kind::Drain, "continues");
 }
 
 #[test]

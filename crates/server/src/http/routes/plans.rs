@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aegis_updates_api::member::HostView;
+use aegis_updates_api::member::{HostView, StateRead};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     CreatePlan, DryRunOutcome, DryRunResponse, ExplainedWait, Explanation, PlanNodes, PlanResponse,
@@ -10,7 +10,7 @@ use aegis_updates_api::plans::{
 };
 use aegis_updates_cluster::advice::daemon_unit::name_shared_instances;
 use aegis_updates_cluster::advice::wait_reasons::Wait;
-use aegis_updates_cluster::advice::{attention, wait_reasons};
+use aegis_updates_cluster::advice::{attention, quorum, wait_reasons};
 use aegis_updates_cluster::state_machine::rollback_preference;
 use aegis_updates_dry_run as dry_run;
 use aegis_updates_dry_run::Fault;
@@ -152,7 +152,7 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
         Status::Pending => vec![attention::pending_plan_wait(&state_read.state, plan)],
         status if status.is_final() => Vec::new(),
         _ => {
-            let mut waits = current_waits(&call, state_read.stale_ms.is_some()).await?;
+            let mut waits = current_waits(&call, &state_read, plan).await?;
             waits.retain(|wait| wait.plan.is_none_or(|plan| plan == id));
             name_shared_instances(&state_read.state, &mut waits);
             waits
@@ -169,9 +169,12 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
     })
 }
 
-/// Asks the leader what the cluster is waiting for. `is_local` is set if the client asked for a
-/// local read.
-async fn current_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
+/// Asks the leader what the cluster is waiting for.
+async fn current_waits(
+    call: &Call,
+    state_read: &StateRead,
+    plan: &plan::Plan,
+) -> Result<Vec<Wait>, Problem> {
     if let Some(halted) = call.api.core.consensus().halted {
         return Ok(vec![halted]);
     }
@@ -180,9 +183,11 @@ async fn current_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem
         Ok(waits) => Ok(waits),
         // A local read must work without a leader, so report the missing leader as what the plan is
         // waiting for.
-        Err(unavailable) if is_local => {
+        Err(unavailable) if state_read.stale_ms.is_some() => {
             let code = unavailable_code(unavailable);
-            Ok(vec![wait_reasons::no_leader(
+            Ok(vec![quorum::no_leader(
+                &state_read.state,
+                plan,
                 code,
                 &unavailable.to_string(),
             )])
