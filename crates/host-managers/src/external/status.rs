@@ -141,8 +141,6 @@ impl ExternalManager {
             ),
             Err(error) => (None, Some(error.to_string())),
         };
-        // A manager that cannot be queried cannot restart the database either. Reporting this as
-        // drift fails the update before the node is drained.
         let query_error = problem.clone().filter(|_| status.is_none());
         let is_requested =
             matches!(self.cache().starts, [Some((_, before)), Some((_, now))] if before != now);
@@ -158,7 +156,8 @@ impl ExternalManager {
                     .as_ref()
                     .is_some_and(|it| it.restart_count == 0 || is_requested),
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
-            drift: status.and_then(|status| status.drift).or(query_error),
+            drift: status.and_then(|status| status.drift),
+            query_error,
             pending_changes: None,
             changed_settings: None,
             failure: None,

@@ -214,6 +214,7 @@ impl ProcessManager for BuiltinManager {
                 started_on_request: false,
                 is_start_locked: false,
                 other_program: None,
+                query_error: None,
                 drift: unreadable.or_else(|| {
                     let difference = difference.clone().filter(|_| !is_supervised)?;
                     Some(format!(

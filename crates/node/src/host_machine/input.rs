@@ -197,6 +197,10 @@ pub struct ManagerStatus {
     /// Explains that the manager would not start the managed file. No flag overrides this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_program: Option<String>,
+    /// Why the manager could not be queried. It then cannot restart the database either, so no flag
+    /// overrides this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub query_error: Option<String>,
     /// Configuration changes that take effect at the next planned start.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,

@@ -121,6 +121,9 @@ fn preflight(
         );
         return work::fail(context, Step::Staging, Class::StagingFailed, detail);
     }
+    if let Some(detail) = probe.manager.query_error.clone() {
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
     // The process manager must not have changes pending that a rollback could not undo.
     if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
         let detail = format!("{drift}; fix this or add `--allow-drift`");

@@ -1,6 +1,6 @@
 //! Finds the PM2 daemon of a home directory, and the user to run `pm2` as. All functions block.
 
-use std::fs::File;
+use std::fs::{DirEntry, File};
 use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::guarded;
 use aegis_updates_host_os::system::session::{self, Owner, ResourceLimits};
+use aegis_updates_host_os::system::shell::shell_quote;
 use rustix::fs::{Mode, OFlags};
 use tokio::process::Command;
 
@@ -37,7 +38,11 @@ pub(super) fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
     if !is_pm2(pid) || author != owner.user || !is_its_home {
         return None;
     }
-    let path = variables.remove("PATH")?;
+    let mut path = variables.remove("PATH")?;
+    let node = proc::executable_path(pid);
+    if let Some(directory) = node.and_then(|it| find_replacement(&it, owner.user)) {
+        path = format!("{}:{path}", directory.display());
+    }
     let user_home = variables.remove("HOME").unwrap_or_else(|| "/".to_owned());
     Some(Pm2Daemon {
         pid,
@@ -45,6 +50,31 @@ pub(super) fn pm2_daemon(home: &Path) -> Option<Pm2Daemon> {
         path,
         user_home,
     })
+}
+
+/// If the Node.js binary `node` has been uninstalled, returns the `bin` directory of the newest
+/// version beside it that has PM2.
+///
+/// A version manager such as nvm keeps each version in `VERSIONS/VERSION/bin`. The PM2 daemon outlives
+/// its own version, and its `PATH` still names that. `user` runs the programs, so no other user may control them.
+fn find_replacement(node: &Path, user: u32) -> Option<PathBuf> {
+    if node.exists() {
+        return None;
+    }
+    let versions = std::fs::read_dir(node.ancestors().nth(3)?).ok()?;
+    let is_usable =
+        |program: PathBuf| program.is_file() && guarded::is_controlled_by(&program, user);
+    let has_pm2 = |version: &DirEntry| {
+        let directory = version.path().join("bin");
+        is_usable(directory.join("node")) && is_usable(directory.join("pm2"))
+    };
+    let numbers = |version: &DirEntry| -> Vec<u64> {
+        let name = version.file_name().to_string_lossy().into_owned();
+        let parts = name.split(|it: char| !it.is_ascii_digit());
+        parts.filter_map(|it| it.parse().ok()).collect()
+    };
+    let newest = versions.flatten().filter(has_pm2).max_by_key(numbers)?;
+    Some(newest.path().join("bin"))
 }
 
 /// Returns the PID and the file's owner. A link of either kind would have another file's owner.
@@ -113,6 +143,22 @@ impl Pm2Daemon {
             .chain(next_to_node)
             .find(|program| program.is_file())
     }
+
+    /// Explains how to make `find_cli` succeed. Only PM2's user has `pm2` on the `PATH`, and usually only
+    /// root can write to a directory that the daemon searches.
+    pub fn describe_missing_cli(&self) -> String {
+        let path = &self.path;
+        let mut directories = path.split(':').map(Path::new);
+        let target = directories.find(|it| it.is_absolute() && it.is_dir());
+        let target = target.map_or_else(
+            || "DIRECTORY".to_owned(),
+            |it| shell_quote(&it.to_string_lossy()),
+        );
+        format!(
+            "`pm2` was not found on the PM2 daemon's PATH ({path}); as PM2's user, find its file with `command -v pm2`, \
+             and as root, run `ln -sf FILE {target}`. Do the same for `node` if that PATH lacks it too"
+        )
+    }
 }
 
 #[cfg(test)]
@@ -145,6 +191,34 @@ mod tests {
         assert!(!has_started);
         let error = result.unwrap_err().to_string();
         assert!(error.contains("PM2 is not running"), "{error}");
+    }
+
+    #[test]
+    fn uninstalled_node_is_replaced_by_the_newest_version_with_pm2() {
+        let versions = tempfile::tempdir().unwrap();
+        let bin = |version: &str| versions.path().join(version).join("bin");
+        for (version, programs) in [
+            ("v9.1.0", "node pm2"),
+            ("v18.0.0", "node pm2"),
+            ("v20.3.0", "node pm2"),
+            ("v22.0.0", "node"),
+        ] {
+            fs::create_dir_all(bin(version)).unwrap();
+            for program in programs.split(' ') {
+                fs::write(bin(version).join(program), "").unwrap();
+            }
+        }
+        let user = rustix::process::getuid().as_raw();
+        let node = bin("v18.0.0").join("node");
+        assert_eq!(find_replacement(&node, user), None);
+        fs::remove_dir_all(versions.path().join("v18.0.0")).unwrap();
+        assert_eq!(find_replacement(&node, user), Some(bin("v20.3.0")));
+
+        // Root can give a version away. Any other user already differs from the one that is asked for.
+        if user == 0 {
+            std::os::unix::fs::chown(bin("v20.3.0"), Some(1), None).unwrap();
+        }
+        assert_ne!(find_replacement(&node, user + 2), Some(bin("v20.3.0")));
     }
 
     #[test]

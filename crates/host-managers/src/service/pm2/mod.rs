@@ -213,13 +213,8 @@ impl Pm2 {
         let home = self.home.clone();
         let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
         let pm2_daemon = pm2_daemon.ok_or_else(|| self.not_running())?;
-        let program = pm2_daemon.find_cli().ok_or_else(|| {
-            let path = &pm2_daemon.path;
-            self.error(format!(
-                "`pm2` was not found on the PM2 daemon's PATH ({path}); add it, for example with `ln -s \"$(command -v \
-                 pm2)\" /usr/local/bin/pm2`"
-            ))
-        })?;
+        let program = pm2_daemon.find_cli();
+        let program = program.ok_or_else(|| self.error(pm2_daemon.describe_missing_cli()))?;
         let mut command = pm2_daemon.cli_command(&program, &self.home);
         command.args(arguments);
         Ok(command)

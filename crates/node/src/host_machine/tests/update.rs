@@ -446,6 +446,24 @@ fn answer_is_repeated_when_database_changes() {
     );
 }
 
+#[test]
+fn manager_that_cannot_be_queried_fails_staging_despite_allow_drift() {
+    let mut harness = Harness::new();
+    harness.manager.query_error = Some("`pm2` was not found".to_owned());
+    harness.run_for(1_000);
+    let mut goal = stage(Some("https://origin/new"));
+    if let Goal::Stage { allow_drift, .. } = &mut goal {
+        *allow_drift = true;
+    }
+    harness.apply_intent(goal);
+    let answer = harness.finish();
+    assert!(
+        matches!(&answer, IntentResult::Failed { detail, .. } if detail == "`pm2` was not found"),
+        "{answer:?}"
+    );
+    assert_eq!(harness.effects, Vec::<&str>::new());
+}
+
 /// These problems must fail the update before the drain. Otherwise the plan would find them too
 /// late, or start a database that an operator stopped.
 #[test]
