@@ -24,6 +24,7 @@ use super::hold::{self, HoldVerb};
 use super::{backup, removal};
 use crate::exit::{Exit, Failure};
 use crate::globals::DEFAULT_CONFIG;
+use crate::options::node_name;
 use crate::output::term::note;
 use crate::output::{Column, columns};
 use crate::session::{CommandResult, Session};
@@ -83,6 +84,7 @@ pub enum ClusterVerb {
     /// Transfer leadership to another member
     Transfer {
         /// Node that becomes the leader
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Give the connected member the new address of another member
@@ -90,6 +92,7 @@ pub enum ClusterVerb {
     /// If every host's address changed, run this on one host, once for each other node.
     Moved {
         /// Node whose address changed
+        #[arg(value_parser = node_name::as_text)]
         node: String,
         /// New address of its member listener (`listen.members`)
         #[arg(value_name = "HOST:PORT")]
@@ -98,24 +101,28 @@ pub enum ClusterVerb {
     /// Promote a learner to voter
     Promote {
         /// Node to promote
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Demote a voter to learner
     Demote {
         /// Node to demote
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Replace a member with one that has already joined
     Replace {
         /// Node to remove from the cluster
+        #[arg(value_parser = node_name::as_text)]
         old: String,
         /// Node that replaces it
-        #[arg(long = "with", value_name = "NEW")]
+        #[arg(long = "with", value_name = "NEW", value_parser = node_name::as_text)]
         new: String,
     },
     /// Remove a node from the cluster without affecting its database
     Remove {
         /// Node to remove
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Change the cluster's settings
@@ -149,6 +156,7 @@ pub enum ClusterVerb {
     /// restarted, and 3 if it cannot.
     CanStop {
         /// Node that runs on the host
+        #[arg(value_parser = node_name::as_text)]
         node: String,
         /// Wait until the host can be restarted, or until --timeout
         #[arg(long)]

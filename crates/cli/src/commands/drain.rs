@@ -22,6 +22,7 @@ use super::status::{WIDTH, wrapped};
 use super::{plan, watch};
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::notes;
+use crate::options::node_name;
 use crate::options::strategy::StrategyArgs;
 use crate::output::term::note;
 use crate::session::{CommandResult, Session};
@@ -34,6 +35,7 @@ const CONFLICT: u16 = 409;
 #[derive(Debug, Args)]
 pub struct DrainArgs {
     /// Node to drain
+    #[arg(value_parser = node_name::as_text)]
     node: String,
     /// Return the node to rotation automatically after this long
     ///

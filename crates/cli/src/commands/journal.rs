@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::journal_export::{ExportedSnapshot, verify_export};
 use crate::exit::{Exit, report_write_error};
 use crate::globals::Format;
+use crate::options::node_name;
 use crate::output;
 use crate::output::term::note;
 use crate::output::{records, term};
@@ -106,7 +107,7 @@ pub struct Filter {
     #[arg(long)]
     family: Option<Family>,
     /// Show only records of this node
-    #[arg(long)]
+    #[arg(long, value_parser = node_name::validated)]
     node: Option<NodeName>,
     /// Show only actions by this person, with this token, or from this node's host
     #[arg(long, value_name = "NAME", value_parser = parse_actor)]
@@ -118,8 +119,7 @@ pub struct Filter {
 fn parse_actor(text: &str) -> Result<NodeName, String> {
     let name = text.strip_prefix("host ").unwrap_or(text);
     let name = name.split('@').next().unwrap_or(name);
-    name.parse()
-        .map_err(|_| format!("`{name}` is not a valid token or node name"))
+    node_name::validated(name).map_err(|_| format!("`{name}` is not a valid token or node name"))
 }
 
 /// Name-value pairs, used both as query parameters and as flags in the suggested command for the

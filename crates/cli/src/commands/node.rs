@@ -20,6 +20,7 @@ use super::drain::{DrainArgs, drain, undrain};
 use super::{node_data, plan, watch};
 use crate::exit::{Exit, Failure};
 use crate::globals::{DEFAULT_CONFIG, Format};
+use crate::options::node_name;
 use crate::output::term::note;
 use crate::output::{Column, columns, size};
 use crate::session::{CommandResult, Session};
@@ -39,6 +40,7 @@ pub enum NodeVerb {
     /// Show the details of a node
     Show {
         /// Node to show
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Show, set or remove node labels
@@ -46,6 +48,7 @@ pub enum NodeVerb {
     /// Labels select nodes in `roll --labels`. Without LABELS, shows the node's labels.
     Label {
         /// Node to show or label [default: show all nodes]
+        #[arg(value_parser = node_name::as_text)]
         node: Option<String>,
         /// Labels to change: KEY=VALUE sets a label and KEY- removes it
         labels: Vec<String>,
@@ -53,6 +56,7 @@ pub enum NodeVerb {
     /// Show the end of a node's database log
     Logs {
         /// Node whose log to show
+        #[arg(value_parser = node_name::as_text)]
         node: String,
         /// Show this many lines, up to 1000
         #[arg(long, default_value_t = 50, value_name = "N")]
@@ -61,6 +65,7 @@ pub enum NodeVerb {
     /// Retry a failed or skipped node and resume its plan
     Retry {
         /// Node to retry
+        #[arg(value_parser = node_name::as_text)]
         node: String,
         /// Retry the node in this plan [default: the active plan, or else the newest]
         #[arg(long)]
@@ -72,6 +77,7 @@ pub enum NodeVerb {
     /// is unhealthy.
     Skip {
         /// Node to skip
+        #[arg(value_parser = node_name::as_text)]
         node: String,
         /// Skip the node in this plan [default: the active plan, or else the newest]
         #[arg(long)]
@@ -89,6 +95,7 @@ pub enum NodeVerb {
     /// waits up to 30 seconds for that, or for --timeout, and reports if the node is not back yet.
     Undrain {
         /// Node to return to rotation
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Allow plans to act on observe-only nodes
@@ -97,6 +104,7 @@ pub enum NodeVerb {
     Arm {
         /// Nodes to arm
         #[arg(required_unless_present = "all", value_name = "NODE")]
+        #[arg(value_parser = node_name::as_text)]
         nodes: Vec<String>,
         /// Arm every node
         #[arg(long, conflicts_with = "nodes")]
@@ -108,6 +116,7 @@ pub enum NodeVerb {
     #[command(alias = "clear")]
     Accept {
         /// Node whose changes to accept
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Remove this host from its cluster and delete the daemon's state
@@ -130,6 +139,7 @@ pub enum NodeVerb {
     /// cluster cannot learn of the mark, and serves after 10 seconds.
     MarkDown {
         /// Node whose host is down
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Let a node that was marked down serve, whichever release it runs
@@ -137,6 +147,7 @@ pub enum NodeVerb {
     /// This happens automatically once the node runs the cluster's release.
     MarkUp {
         /// Node to return to rotation
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Release the slot held by an unreachable node (requires --reason)
@@ -145,6 +156,7 @@ pub enum NodeVerb {
     /// node may then be taken down.
     ReleaseSlot {
         /// Node whose slot to release
+        #[arg(value_parser = node_name::as_text)]
         node: String,
         /// Confirm that the host is powered off
         ///
@@ -159,6 +171,7 @@ pub enum NodeVerb {
     /// restore replaces. To bring data back from a copy, use `restart --restore-copy`.
     Copies {
         /// Node whose copies to list
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
     /// Delete a copy of a node's data directory
@@ -166,6 +179,7 @@ pub enum NodeVerb {
     /// A rollback that needs the copy can then no longer restore its data.
     DeleteCopy {
         /// Node that has the copy
+        #[arg(value_parser = node_name::as_text)]
         node: String,
         /// Copy to delete, as listed by `node copies`
         id: CopyId,
@@ -175,6 +189,7 @@ pub enum NodeVerb {
     /// This restores nothing and resumes no plan. The journal keeps the record of the loss.
     AcknowledgeLoss {
         /// Node that lost data
+        #[arg(value_parser = node_name::as_text)]
         node: String,
     },
 }

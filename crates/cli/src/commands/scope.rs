@@ -16,6 +16,7 @@ use super::{approval, rollback};
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::options::data_policy::DataArgs;
+use crate::options::node_name;
 use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns, records};
@@ -45,6 +46,7 @@ pub enum ScopeVerb {
         name: NodeName,
         /// Nodes in the scope, separated by commas
         #[arg(long, required = true, value_delimiter = ',', value_name = "NODE")]
+        #[arg(value_parser = node_name::validated)]
         nodes: Vec<NodeName>,
         /// IDs of the tokens that must all approve an update of these nodes
         ///

@@ -7,10 +7,12 @@ use aegis_updates_model::fleet::label::Label;
 use aegis_updates_model::plans::spec::Kind;
 use clap::Args;
 
+use super::node_name;
+
 #[derive(Debug, Args)]
 pub(crate) struct NodeSelector {
     /// Select these nodes, separated by commas [default: all]
-    #[arg(long, value_delimiter = ',', value_name = "NODE")]
+    #[arg(long, value_delimiter = ',', value_name = "NODE", value_parser = node_name::as_text)]
     nodes: Option<Vec<String>>,
     /// Select the nodes of this scope
     #[arg(long, conflicts_with = "nodes", value_name = "NAME")]
