@@ -175,6 +175,22 @@ fn host_setups_first_roll_with_an_administrator() {
     follow_tutorial(true);
 }
 
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_expired_admin_token_is_reported() {
+    let hosts = boot(false);
+    run(
+        &hosts[0],
+        "file=/etc/aegis-updates/admin.token
+        fails 0 'its token is in' aegis-updates adopt --set-up --yes
+        aegis-updates token rotate admin --ttl 1s --yes > $file; sleep 2
+        fails 0 'warn admin token' aegis-updates doctor
+        fails 0 'has expired.*For a token, run' aegis-updates adopt --set-up --yes
+        aegis-updates token create --role admin > $file
+        fails 0 'its token is in' aegis-updates adopt --set-up --yes; [ \"$(grep -c 'has expired' said)\" = 0 ]",
+    );
+}
+
 const CLOSE_PORT: &str = "nft 'table ip site { chain input { type filter hook input priority 0; tcp dport 7461 drop; }; }'";
 const OPEN_PORT: &str = "nft delete table ip site";
 

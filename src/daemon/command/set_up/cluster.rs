@@ -13,6 +13,7 @@ use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_server::config::database::Adapter;
+use aegis_updates_server::daemon::doctor::ADMIN_TOKEN_PATH;
 use aegis_updates_server::daemon::{adopt, bootstrap};
 use tokio::time::{Instant, sleep};
 
@@ -22,7 +23,6 @@ use crate::daemon::command::local_daemon::{
 };
 use crate::daemon::command::{fail, fail_storage, report_bootstrap_error};
 
-pub const ADMIN_TOKEN_PATH: &str = "/etc/aegis-updates/admin.token";
 /// How long a join is retried, and how long the leader may take to contact a new member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 

@@ -14,7 +14,6 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{IsTerminal as _, stderr};
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
 
 use aegis_updates_api::client::Client;
 use aegis_updates_api::summary::{Summary, Verdict};
@@ -27,8 +26,9 @@ use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::daemon::adopt::{
     self, AdoptOptions, Adoption, GeneratedConfig, OtherHost, credentials,
 };
+use aegis_updates_server::daemon::doctor::{ADMIN_TOKEN_PATH, is_admin_token_valid};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
-use aegis_updates_server::daemon::{Identity, bootstrap, shutdown_export};
+use aegis_updates_server::daemon::{Identity, shutdown_export};
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -105,7 +105,7 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     require_ready(&summary)?;
     wait_for_exports(&daemons).await?;
 
-    print_web_page(&daemons);
+    print_web_page(&daemons).await;
     let missing = members.missing(other_hosts);
     if missing.is_empty() {
         let nodes = Vec::from_iter(configs.iter().map(|it| &it.node));
@@ -248,17 +248,17 @@ async fn wait_for_exports(daemons: &[Daemon]) -> Result<(), Exit> {
     Ok(())
 }
 
-fn print_web_page(daemons: &[Daemon]) {
+async fn print_web_page(daemons: &[Daemon]) {
     let Some(daemon) = daemons.iter().min_by_key(|it| it.config.listen.api.port()) else {
         return;
     };
-    let (address, token) = (web_page(&daemon.config), cluster::ADMIN_TOKEN_PATH);
-    // The file outlasts the membership of the host that created a cluster.
-    let is_founder = daemons
-        .iter()
-        .any(|it| bootstrap::founded_here(&it.config, None).is_some());
-    match is_founder && Path::new(token).exists() {
-        true => note!("The web page is at {address}, and its token is in {token}."),
+    let address = web_page(&daemon.config);
+    let mut has_token = false;
+    for daemon in daemons {
+        has_token |= is_admin_token_valid(&daemon.config).await == Some(true);
+    }
+    match has_token {
+        true => note!("The web page is at {address}, and its token is in {ADMIN_TOKEN_PATH}."),
         false => note!(
             "The web page is at {address}. For a token, run `aegis-updates token create --role admin`."
         ),

@@ -34,13 +34,22 @@ pub fn is_daemon_running(config: &Config) -> bool {
 }
 
 pub(super) fn local_client(config: &Config, consistency: Option<Consistency>) -> Option<Client> {
+    local_client_with_token(config, consistency, None)
+}
+
+/// With a `token`, the daemon authenticates that instead of the host.
+pub(super) fn local_client_with_token(
+    config: &Config,
+    consistency: Option<Consistency>,
+    token: Option<String>,
+) -> Option<Client> {
     // A client would retry until its timeout.
     if !is_daemon_running(config) {
         return None;
     }
     let settings = Settings {
         endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
-        token: None,
+        token,
         authority: None,
         timeout: REQUEST_TIMEOUT,
         consistency,

@@ -3,6 +3,7 @@
 //!
 //! Each check returns `Some` with a message if it finds a problem.
 
+mod admin_token;
 mod database;
 mod machine;
 mod member;
@@ -27,6 +28,7 @@ use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::plans::origins::unrestricted_warning;
 use futures_util::future::{BoxFuture, join_all};
 
+pub use self::admin_token::{ADMIN_TOKEN_PATH, is_admin_token_valid};
 use self::database::{
     check_kill_timeout, check_manager_supported, check_probes, check_process_manager,
     check_programs,
@@ -282,6 +284,7 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     let in_memory = pid
         .filter(|_| config.database.adapter == Adapter::Aegis)
         .and_then(super::database_setup::memory_warning);
+    let saved_token = admin_token::check(config).await;
     let warnings = [
         ("balancer", check_balancer(config).await),
         ("firewall", firewall.as_deref()),
@@ -290,6 +293,7 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
         ("save at stop", save_risk.as_deref()),
         ("start at boot", boot.as_deref()),
         ("certificate renewal", expiring.as_deref()),
+        ("admin token", saved_token.as_deref()),
         ("database user", same_user),
         ("release origins", unrestricted.await),
     ];
