@@ -126,6 +126,8 @@ fn follow_tutorial(has_administrator: bool) {
                 screen.matches("auj_").count(),
                 if index == 0 { 2 } else { 0 }
             );
+            let before_question = screen.split_once("[y/N]").unwrap().0;
+            assert_eq!(before_question.contains("Join token"), index > 0);
             hand_out_tokens(&screen, &hosts);
         }
     }

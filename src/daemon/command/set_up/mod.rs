@@ -12,7 +12,7 @@ mod text;
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{IsTerminal as _, stderr};
+use std::io::{IsTerminal as _, stderr, stdin};
 use std::os::unix::fs::OpenOptionsExt as _;
 
 use aegis_updates_api::client::Client;
@@ -66,12 +66,17 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     if role == Role::Joiner {
         configs.iter().try_for_each(require_reachable)?;
     }
+    let joins = role == Role::Joiner;
+    // The operator arrives with the token, and the other question would show it if it were pasted there.
+    let mut ticket = (joins && stdin().is_terminal())
+        .then(|| read_ticket(globals))
+        .transpose()?;
     let mode = Mode::after_confirmation(globals);
     let shown = describe(&adoption, role, mode).await?;
     aegis_updates_cli::ask(globals.yes, "Continue?").map_err(|failure| failure.report())?;
-    let ticket = (role == Role::Joiner)
-        .then(|| read_ticket(globals))
-        .transpose()?;
+    if joins && ticket.is_none() {
+        ticket = Some(read_ticket(globals)?);
+    }
 
     let (mut daemons, mut changed) = (Vec::new(), false);
     for generated in configs {
