@@ -198,6 +198,40 @@ const OPEN_PORT: &str = "nft delete table ip site";
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_separate_clusters_are_reported_and_can_be_merged() {
+    let hosts = boot(false);
+    let [first, second, _] = &hosts[..] else {
+        unreachable!()
+    };
+    // The closed port hides the first daemon, as if it had not started yet.
+    let set_up = "aegis-updates adopt --set-up --yes";
+    run(first, &format!("{set_up}; {CLOSE_PORT}"));
+    run(second, set_up);
+    run(first, OPEN_PORT);
+    for (host, other) in [(first, 2), (second, 1)] {
+        run(
+            host,
+            &format!(
+                "fails 3 'error: .*10.91.0.{other} are in separate clusters' {set_up}
+                fails 0 'warn separate clusters' aegis-updates doctor"
+            ),
+        );
+    }
+    let token = run(first, "aegis-updates cluster join-token 2> /dev/null");
+    paste(second, token.trim());
+    run(
+        second,
+        r#"aegis-updates node leave --yes; fails 0 'OK 2 nodes' typed "$JOIN"
+        grep -m 1 -e 'Join token' -e 'y/N' said | grep 'Join token'"#,
+    );
+    run(
+        first,
+        &format!("fails 0 'OK 2 nodes' {set_up}; [ \"$(grep -c separate said)\" = 0 ]"),
+    );
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
 fn host_setups_join_is_completed_after_each_failure() {
     let hosts = boot(true);
     let [first, second, third] = &hosts[..] else {

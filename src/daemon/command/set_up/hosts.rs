@@ -2,44 +2,22 @@
 //! restart all nodes at once.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, ToSocketAddrs as _};
-use std::time::Duration;
+use std::net::ToSocketAddrs as _;
 
 use aegis_updates_api::client::Client;
 use aegis_updates_cli::Exit;
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_server::config::Listen;
-use aegis_updates_server::daemon::adopt::{OtherHost, installed_configs};
-use futures_util::future::join_all;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
+use aegis_updates_server::daemon::adopt::{
+    OtherHost, describe_split, find_daemons, installed_configs,
+};
 
 use crate::daemon::command::fail;
 use crate::daemon::command::local_daemon::report;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Fails if a daemon listens on one of the hosts. A firewall or another port can hide one.
+/// Fails if a daemon listens on one of the hosts.
 pub async fn refuse_second_cluster(hosts: &[OtherHost]) -> Result<(), Exit> {
-    let port = Listen::default().members.port();
-    let has_daemon = async |address: SocketAddr| {
-        matches!(
-            timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await,
-            Ok(Ok(_))
-        )
-    };
-    let probes = hosts.iter().map(async |host| {
-        let addresses = host
-            .addresses
-            .iter()
-            .map(|ip| has_daemon((*ip, port).into()));
-        join_all(addresses)
-            .await
-            .contains(&true)
-            .then_some(&host.name)
-    });
-    let Some(name) = join_all(probes).await.into_iter().flatten().next() else {
+    let Some(name) = find_daemons(hosts).await.pop_first() else {
         return Ok(());
     };
     let message = format!(
@@ -48,6 +26,24 @@ pub async fn refuse_second_cluster(hosts: &[OtherHost]) -> Result<(), Exit> {
          aegis-updates adopt --set-up --join"
     );
     Err(fail(Exit::Refused, message))
+}
+
+/// Fails if this host's cluster still waits for a second host, and one of `hosts` has started its own.
+///
+/// Hosts that are set up at once all pass `refuse_second_cluster`. Of any two, the one whose daemon
+/// starts later finds the other here.
+pub async fn refuse_split(hosts: &[OtherHost], client: &Client) -> Result<(), Exit> {
+    if !Members::read(client).await?.awaits_second_host() {
+        return Ok(());
+    }
+    let Some(split) = describe_split(&find_daemons(hosts).await) else {
+        return Ok(());
+    };
+    // A host may have joined during the probe. It is a member before its daemon starts.
+    match Members::read(client).await?.awaits_second_host() {
+        true => Err(fail(Exit::Refused, split)),
+        false => Ok(()),
+    }
 }
 
 struct Member {
@@ -79,6 +75,10 @@ impl Members {
         self.0.iter().any(|it| !it.is_local)
     }
 
+    fn awaits_second_host(&self) -> bool {
+        !self.spans_hosts() && !self.0.iter().any(|it| it.is_armed)
+    }
+
     /// Returns the nodes that this run arms, given this host's `own` nodes. Those of the oldest host
     /// come first, so that an interrupted run cannot hide that they are still waiting.
     pub fn to_arm<'a>(
@@ -88,7 +88,7 @@ impl Members {
         joins: bool,
     ) -> Vec<&'a NodeName> {
         // The probe for another cluster can miss one, so the first host waits for a second.
-        if has_other_hosts && !self.spans_hosts() && !self.0.iter().any(|it| it.is_armed) {
+        if has_other_hosts && self.awaits_second_host() {
             return Vec::new();
         }
         let first_host = self.0.first().map(|it| &it.host);

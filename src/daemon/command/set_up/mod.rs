@@ -90,6 +90,9 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     let others = cluster::other_members(&daemons)?;
     let client = cluster::connect(daemons.iter().chain(&others))?;
     changed |= cluster::form(&daemons, &others, ticket.as_ref(), &client).await?;
+    if !options.join {
+        hosts::refuse_split(other_hosts, &client).await?;
+    }
     let members = Members::read(&client).await?;
     if options.join && !members.spans_hosts() {
         return Err(fail(Exit::Refused, text::HAS_OWN_CLUSTER));

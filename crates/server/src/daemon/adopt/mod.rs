@@ -40,7 +40,7 @@ use toml::{Table, Value};
 use self::discovery::{RunningDatabase, VersionLink, find_databases};
 pub use self::naming::{installed_configs, installed_paths};
 pub use self::node::DetectedNode;
-pub use self::other_hosts::OtherHost;
+pub use self::other_hosts::{OtherHost, describe_split, find_daemons};
 use self::ports::{LISTENERS, Ports};
 pub use self::shared_binary::write_binary_paths;
 use super::database_setup::check_no_rival_unit;

@@ -1,7 +1,7 @@
 //! Finds the other hosts of the databases' cluster. They must join one aegis-updates cluster, because
-//! separate ones could take all nodes down at once. All functions block.
+//! separate ones could take all nodes down at once. All synchronous functions block.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
@@ -10,12 +10,17 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::address::host_of;
 use anyhow::{anyhow, bail};
+use futures_util::future::join_all;
 use serde::Deserialize;
+use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::discovery::RunningDatabase;
+use crate::config::Listen;
 
 /// Aegis stalls for seconds while it saves its data.
 const PEER_LIST_TIMEOUT: Duration = Duration::from_secs(15);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A host on which a peer of this host's databases runs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,6 +30,50 @@ pub struct OtherHost {
     pub name: String,
     /// Empty if the name does not resolve, or the peer reports only the address that it binds.
     pub addresses: Vec<IpAddr>,
+}
+
+impl OtherHost {
+    /// Returns the host of `peer`, which is a `host:port`. This host has no addresses.
+    pub(crate) fn of(peer: &str) -> Self {
+        Self {
+            name: host_of(peer),
+            addresses: foreign_addresses(peer),
+        }
+    }
+
+    pub(crate) fn is_this_host(peer: &str) -> bool {
+        resolve(peer).any(|it| is_local(it.ip()))
+    }
+}
+
+/// Returns the names of the hosts on which a daemon listens. A firewall or another port can hide one.
+pub async fn find_daemons(hosts: &[OtherHost]) -> BTreeSet<String> {
+    let port = Listen::default().members.port();
+    let mut probes = Vec::new();
+    for host in hosts {
+        for ip in &host.addresses {
+            probes.push(probe(host.name.clone(), (*ip, port).into()));
+        }
+    }
+    join_all(probes).await.into_iter().flatten().collect()
+}
+
+/// Returns `name` if `address` accepts connections.
+async fn probe(name: String, address: SocketAddr) -> Option<String> {
+    let connection = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+    matches!(connection, Ok(Ok(_))).then_some(name)
+}
+
+/// Explains that `hosts` run daemons outside this host's cluster. Returns `None` if there are none.
+pub fn describe_split(hosts: &BTreeSet<String>) -> Option<String> {
+    let names = Vec::from_iter(hosts.iter().map(String::as_str)).join(", ");
+    (!hosts.is_empty()).then(|| {
+        format!(
+            "this host and the database's peers on {names} are in separate clusters, which could restart all nodes \
+             at once. Choose one host, and run `aegis-updates cluster join-token` there for each other host. On \
+             those, run `aegis-updates node leave`, and then `aegis-updates adopt --set-up --join`"
+        )
+    })
 }
 
 /// Returns each host once.
@@ -51,10 +100,7 @@ pub(super) fn find(databases: &[RunningDatabase]) -> anyhow::Result<Vec<OtherHos
         .iter()
         .partition(|(_, address)| !foreign_addresses(address).is_empty());
     for peer in configured.iter().chain(known.into_iter().map(|it| it.1)) {
-        add(OtherHost {
-            name: host_of(peer),
-            addresses: foreign_addresses(peer),
-        });
+        add(OtherHost::of(peer));
     }
     // A peer that reports no usable address is probably one of those above.
     if hosts.is_empty() {
@@ -122,7 +168,7 @@ fn is_local_peer_port(port: u16, listeners: usize, own_port: u16, configured: &[
 /// Returns those of `--peers` whose address this host does not have.
 pub(super) fn remote_peers(arguments: &[String]) -> Vec<String> {
     let mut peers = CommandLine::parse(arguments).peers;
-    peers.retain(|peer| !resolve(peer).any(|it| is_local(it.ip())));
+    peers.retain(|peer| !OtherHost::is_this_host(peer));
     peers
 }
 

@@ -8,6 +8,7 @@ mod database;
 mod machine;
 mod member;
 mod replication;
+mod split_cluster;
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -285,7 +286,9 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
         .filter(|_| config.database.adapter == Adapter::Aegis)
         .and_then(super::database_setup::memory_warning);
     let saved_token = admin_token::check(config).await;
+    let split = split_cluster::check(config).await;
     let warnings = [
+        ("separate clusters", split.as_deref()),
         ("balancer", check_balancer(config).await),
         ("firewall", firewall.as_deref()),
         ("data directory", in_memory),
