@@ -14,6 +14,7 @@ use aegis_updates_model::forecast::{ClientImpact, Forecast, SettingsForecast};
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::protection::catalog::Catalog;
+use crate::protection::find_obstacle;
 use crate::protection::peers::local_settings;
 use crate::protection::preview::DataPreview;
 use crate::protection::secrets::volatile;
@@ -43,8 +44,16 @@ impl Forecaster<'_> {
             forecast.may_erase_points = true;
             forecast.erases = self.erased_models(&launch).await;
         }
+        // The warnings are cached, and a corrected firewall must not refuse the next command.
+        let obstacle = async {
+            match adapter.can_refuse_clients() {
+                true => find_obstacle(self.address).await,
+                false => None,
+            }
+        };
+        let (warnings, obstacle) = tokio::join!(self.preview.warnings(), obstacle);
         // Without warnings, both probes have just passed.
-        let may_fail = !self.preview.warnings().await.is_empty();
+        let may_fail = !warnings.is_empty() || obstacle.is_some();
         let is_countable = if may_fail {
             adapter.is_countable().await
         } else {
@@ -62,6 +71,7 @@ impl Forecaster<'_> {
             return forecast;
         }
         let cannot_listen = may_fail && self.is_unavailable(Job::ProbeListener).await;
+        forecast.firewall = obstacle.filter(|_| !cannot_listen).map(|it| it.to_string());
         forecast.misses_writes = cannot_listen
             && !CommandLine::of(&launch).peers.is_empty()
             && adapter.accepts_replication().await == Some(true);
@@ -84,8 +94,13 @@ impl Forecaster<'_> {
         let (next, notes) = NextStart::declared(manager, helper, &running).await.ok()?;
         let mut forecast = SettingsForecast::default();
         forecast.edit = next.description.is_some().then(|| next.to_string());
-        forecast.is_drift = forecast.edit.is_some()
-            && (next.is_drift() || manager.manager_status().await.drift.is_some());
+        let status = manager.manager_status().await;
+        // A query that failed may succeed in the plan.
+        let drift = status
+            .drift
+            .filter(|it| status.problem.as_ref() != Some(it));
+        forecast.is_drift = drift.is_some() || forecast.edit.is_some() && next.is_drift();
+        forecast.drift = drift.filter(|_| forecast.edit.is_none());
         let is_aegis = self.catalog.adapter.as_aegis().is_ok();
         let refusal = next.check(&running, is_aegis, helper).await.err();
         forecast.warnings.extend(refusal.map(|it| it.to_string()));

@@ -30,6 +30,8 @@ pub struct Forecast {
     pub cannot_rehearse: bool,
     /// The host cannot store the writes that peers replicate during the restart.
     pub misses_writes: bool,
+    /// What the host's firewall does that makes the host refuse any restart. Null if nothing is known.
+    pub firewall: Option<String>,
     /// What happens to a direct client's new requests during the restart. Null if unknown.
     pub clients: Option<ClientImpact>,
     /// The host has no load balancer, so it skips the waits for one that the plan does not set.
@@ -69,7 +71,9 @@ pub enum SaveRisk {
 pub struct SettingsForecast {
     /// The edit that the restart would apply.
     pub edit: Option<String>,
-    /// Whether the host is known to refuse that edit without `allow_drift`.
+    /// A change that the process manager reports, if there is no `edit`.
+    pub drift: Option<String>,
+    /// Whether the host is known to refuse that edit or change without `allow_drift`.
     pub is_drift: bool,
     /// The edits that the host would refuse, or could not apply or rehearse.
     pub warnings: Vec<String>,
@@ -83,6 +87,7 @@ impl SettingsForecast {
         let edit = self
             .edit
             .iter()
+            .chain(self.drift.iter().filter(|_| !allows_drift))
             .map(|edit| match self.is_drift && !allows_drift {
                 true => format!("{edit}, so plans on this node need --allow-drift"),
                 false => edit.clone(),
@@ -167,6 +172,7 @@ mod tests {
             skips_balancer_waits: false,
             strands_writes: false,
             save_risk: None,
+            firewall: None,
             may_erase_points: false,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,

@@ -147,6 +147,13 @@ fn host_setups_interrupted_set_up_with_a_node_in_memory() {
         aegis-updates adopt 2>&1 | grep 'no change'
         exits_with 10 $roll --yes; within 20 status_has ^OK
         eval "$(grep '^ *aegis-updates.*--accept-loss' refusal) --yes"; all_serve {NEW}
+        curl -fs localhost:9090/api/v1/kv/keys --json '{{"key":"a","value":1}}'; within 20 status_has ^OK
+        exits_with 13 in_terminal 'aegis-updates rollback' 0 > screen; cat screen
+        grep -x ' *aegis-updates rollback --accept-loss keys' screen; exits_with 1 grep -F '[y/N]' screen
+        sed -i s/RUST_LOG=info/RUST_LOG=warn/ /etc/systemd/system/aegis-axonml.service; systemctl daemon-reload; sleep 2
+        exits_with 10 in_terminal 'aegis-updates restart' 0 > screen; cat screen
+        grep -x ' *aegis-updates restart --allow-drift' screen; exits_with 1 grep -F '[y/N]' screen
+        sed -i s/RUST_LOG=warn/RUST_LOG=info/ /etc/systemd/system/aegis-axonml.service; systemctl daemon-reload
         aegis-updates node leave --yes; [ -z "$(pgrep -x aegis-updates)" ]; all_serve {NEW}"#
     ));
 }

@@ -32,7 +32,7 @@ static SHOWN: Mutex<BTreeMap<PlanId, Vec<PlanNode>>> = Mutex::new(BTreeMap::new(
 /// The warnings that this command printed with its preview.
 pub(super) static PREVIEWED: OnceLock<Vec<String>> = OnceLock::new();
 
-fn is_interactive(session: &Session) -> bool {
+pub(super) fn is_interactive(session: &Session) -> bool {
     !session.globals.yes && session.globals.output == Format::Table && stdin().is_terminal()
 }
 

@@ -114,7 +114,7 @@ pub(super) struct Omission {
     pub advice: String,
 }
 
-fn typed_arguments() -> Vec<String> {
+pub(super) fn typed_arguments() -> Vec<String> {
     let arguments = std::env::args_os().skip(1);
     arguments
         .map(|it| it.to_string_lossy().into_owned())
@@ -211,7 +211,7 @@ fn names<'a>(nodes: &[&'a PreviewNode]) -> Vec<&'a str> {
 
 /// Returns the typed command without `flags`, and without the key that identifies its request. A URL's
 /// query can be a secret, so such a URL becomes a placeholder.
-fn command_without(typed: &[String], flags: &[&str]) -> String {
+pub(super) fn command_without(typed: &[String], flags: &[&str]) -> String {
     let (mut command, mut words) = ("aegis-updates".to_owned(), typed.iter());
     while let Some(word) = words.next() {
         let flag = word.split('=').next().unwrap_or_default();

@@ -15,6 +15,7 @@ use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::released_text;
 
 use super::forecast::{KnownRefusal, warn_of_consent};
+use super::obstacles::StagingObstacle;
 use super::plan_prompt::{is_up_to_date, previewed};
 use super::{approval, findings, plan};
 use crate::exit::{Exit, Failure};
@@ -60,6 +61,12 @@ pub(crate) async fn run_plan(
         description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
     }
     // A script still gets its plan, whose ID and result it may read.
+    if findings::is_interactive(session)
+        && let Some(obstacle) = StagingObstacle::find(&preview, &body)
+    {
+        obstacle.report();
+        return Ok(Exit::PlanFailed);
+    }
     let refusal = KnownRefusal::find(&preview);
     if let Some(refusal) = refusal.as_ref().filter(|_| will_ask(session)) {
         return Ok(refusal.report());

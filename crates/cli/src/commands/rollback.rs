@@ -8,10 +8,9 @@
 use std::time::Duration;
 
 use aegis_updates_api::client::Error;
-use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
-    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview, Restorable, RollBack,
+    Execute, PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
 use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
@@ -19,14 +18,12 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::quorum_math::majority;
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::forecast::STRANDED_WRITES;
-use aegis_updates_model::plans::spec::Kind;
-use aegis_updates_model::released_text;
 use clap::Args;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::plan_flow::execute_when_approved;
 use super::plan_prompt::with_warnings;
+use super::rollback_prompt::Prompt;
 use super::watch;
 use crate::confirm;
 use crate::exit::{Exit, Failure};
@@ -90,8 +87,15 @@ pub(crate) async fn rollback(
             let nodes = nodes_to_roll_back(&plan);
             let question = plan_question(id, plan.version.as_deref(), &nodes);
             let question = with_downtime_warning(question, plan.strategy.hard_fork, &nodes);
-            super::forecast::warn_of_consent(&request.accept_loss, &nodes);
-            confirm::yes_no(session, &question)?;
+            let prompt = Prompt {
+                summary: &summary,
+                update: Some(&plan),
+                nodes: &nodes,
+                question: &question,
+            };
+            if let Some(exit) = prompt.confirm(session, &request).await? {
+                return Ok(exit);
+            }
             id.clone()
         }
         (None, None) => {
@@ -123,37 +127,19 @@ pub(crate) async fn rollback(
             }
             let id = update.plan.to_string();
             let response: Option<PlanResponse> = session.client.plan(&id).await.ok();
-            let hard_fork = response.map(|it| it.plan.strategy.hard_fork);
-            if let Some(hard_fork) = hard_fork
-                && let Some(preview) = preview_restart(session, update, hard_fork).await
-            {
-                let mut nodes = preview.waves.iter().flatten();
-                let warning = nodes.find_map(|it| it.handover_warning.as_ref());
-                if let Some(warning) =
-                    warning.or_else(|| released_text::handover_warning(&preview.cautions))
-                {
-                    note!("warning: {warning}");
-                }
-                let mut nodes = preview.waves.iter().flatten();
-                if nodes.any(|it| it.forecast.strands_writes) {
-                    note!("warning: {STRANDED_WRITES}");
-                }
-                for node in preview.waves.iter().flatten() {
-                    if let Some(warning) = node.forecast.erasure_warning() {
-                        note!("warning: {}: {warning}", node.node);
-                    }
-                    if let Some(risk) = node.forecast.save_risk {
-                        note!("warning: {}: {risk}", node.node);
-                    }
-                }
-                for line in super::forecast::describe_clients(&preview).lines() {
-                    note!("{line}");
-                }
-            }
+            let plan = response.as_ref().map(|it| &it.plan);
+            let hard_fork = plan.is_some_and(|it| it.strategy.hard_fork);
             let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
-            let question = with_downtime_warning(question, hard_fork == Some(true), &nodes);
-            super::forecast::warn_of_consent(&request.accept_loss, &nodes);
-            confirm::yes_no(session, &question)?;
+            let question = with_downtime_warning(question, hard_fork, &nodes);
+            let prompt = Prompt {
+                summary: &summary,
+                update: plan,
+                nodes: &nodes,
+                question: &question,
+            };
+            if let Some(exit) = prompt.confirm(session, &request).await? {
+                return Ok(exit);
+            }
             id
         }
     };
@@ -408,23 +394,6 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     cautions.extend(delay);
     let question = format!("Roll back {nodes} from {to} to {from} ({duration})?");
     with_warnings(question, &cautions)
-}
-
-/// Previews a restart of the same nodes, which shows whether writes move and clients wait.
-async fn preview_restart(
-    session: &Session,
-    update: &NewestUpdate,
-    hard_fork: bool,
-) -> Option<Preview> {
-    /// A slow host must not delay a rollback.
-    const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
-    let body = CreatePlan {
-        nodes: Some(NodeRef::names(&update.back)),
-        strategy: Some(serde_json::json!({ "hard_fork": hard_fork })),
-        ..CreatePlan::new(Kind::Restart)
-    };
-    let preview = timeout(PREVIEW_TIMEOUT, session.client.preview_plan(&body)).await;
-    preview.ok()?.ok()
 }
 
 /// Explains why an unreachable host would stall the rollback, and how to proceed without it.

@@ -1,0 +1,157 @@
+//! Shows what the hosts already know about a rollback, and asks for its confirmation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use aegis_updates_api::node_ref::NodeRef;
+use aegis_updates_api::plan::Plan;
+use aegis_updates_api::plans::{CreatePlan, Preview, RollBack};
+use aegis_updates_api::summary::Summary;
+use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::forecast::STRANDED_WRITES;
+use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::released_text;
+use tokio::time::timeout;
+
+use super::findings;
+use super::forecast::{command_without, describe_clients, typed_arguments, warn_of_consent};
+use super::obstacles::StagingObstacle;
+use crate::confirm;
+use crate::exit::{Exit, Failure};
+use crate::output::term::{self, note};
+use crate::session::Session;
+
+/// A slow host must not delay a script's rollback.
+const SCRIPT_PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
+/// Outlasts the leader's wait for a slow host, so that an operator sees the other hosts' warnings.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(super) struct Prompt<'a> {
+    pub summary: &'a Summary,
+    /// The plan to roll back, or `None` if it could not be read.
+    pub update: Option<&'a Plan>,
+    /// The nodes that the rollback may change.
+    pub nodes: &'a [&'a str],
+    pub question: &'a str,
+}
+
+impl Prompt<'_> {
+    /// Prints the warnings and asks the question. If the rollback is certain to fail, reports that
+    /// instead, and returns the exit code with which it would have ended.
+    pub async fn confirm(
+        &self,
+        session: &Session,
+        request: &RollBack,
+    ) -> Result<Option<Exit>, Failure> {
+        let is_interactive = findings::is_interactive(session);
+        if let Some(preview) = self.preview_restart(session, request).await {
+            let can_refuse = is_interactive && self.can_wait();
+            if can_refuse && let Some(obstacle) = StagingObstacle::find_firewall(&preview) {
+                obstacle.report();
+                return Ok(Some(Exit::NeedsOperator));
+            }
+            self.print_warnings(&preview);
+            let losses = find_losses(&preview);
+            if can_refuse && !losses.is_empty() {
+                term::error(format!(
+                    "the data checks on {} would refuse this rollback. Nothing was changed",
+                    format_names(&Vec::from_iter(losses.keys().copied()))
+                ));
+                note!("{}", self.advice(&typed_arguments(), request, &losses));
+                return Ok(Some(Exit::NeedsOperator));
+            }
+        }
+        warn_of_consent(&request.accept_loss, self.nodes);
+        confirm::yes_no(session, self.question)?;
+        Ok(None)
+    }
+
+    /// Whether nothing is urgent, and the rollback would be a plan of its own. Such a plan changes no
+    /// node until all have been rehearsed. Any other request also stops an update or repairs a node, so
+    /// it must reach the cluster.
+    fn can_wait(&self) -> bool {
+        let has_ended = |plan: &Plan| plan.ended_at.is_some() && plan.point_of_no_return.is_none();
+        let mut nodes = self.summary.nodes.iter();
+        self.update.is_some_and(has_ended)
+            && self.summary.progress.is_none()
+            && nodes.all(|it| it.in_balancer == Some(true))
+    }
+
+    /// Previews a restart of the same nodes. Each forecast omits what `request` allows.
+    async fn preview_restart(&self, session: &Session, request: &RollBack) -> Option<Preview> {
+        let policy = DataPolicy::new(&request.accept_loss, request.skip_rehearsal).ok()?;
+        let body = CreatePlan {
+            nodes: Some(NodeRef::names(self.nodes)),
+            ..CreatePlan::new(Kind::Restart)
+        };
+        let limit = match findings::is_interactive(session) {
+            true => PREVIEW_TIMEOUT,
+            false => SCRIPT_PREVIEW_TIMEOUT,
+        };
+        let preview = timeout(limit, session.client.preview_plan(&body)).await;
+        let mut preview: Preview = preview.ok()?.ok()?;
+        for node in preview.waves.iter_mut().flatten() {
+            node.forecast = node.forecast.clone().under(&policy);
+        }
+        Some(preview)
+    }
+
+    fn print_warnings(&self, preview: &Preview) {
+        let nodes = || preview.waves.iter().flatten();
+        let mut groups = BTreeMap::<String, Vec<&str>>::new();
+        for node in nodes() {
+            let firewall = node.forecast.firewall.iter();
+            let firewall =
+                firewall.map(|why| format!("the rollback will be refused, because {why}"));
+            let mut warnings = Vec::from_iter(node.forecast.erasure_warning());
+            warnings.extend(node.forecast.save_risk.map(|it| it.to_string()));
+            for warning in warnings.into_iter().chain(firewall) {
+                groups.entry(warning).or_default().push(node.node.as_str());
+            }
+        }
+        for (warning, nodes) in &groups {
+            note!("warning: on {}: {warning}", format_names(nodes));
+        }
+        // The rest describes nodes that restart one at a time.
+        if self.update.is_none_or(|it| it.strategy.hard_fork) {
+            return;
+        }
+        let handover = nodes().find_map(|it| it.handover_warning.as_ref());
+        if let Some(warning) =
+            handover.or_else(|| released_text::handover_warning(&preview.cautions))
+        {
+            note!("warning: {warning}");
+        }
+        if nodes().any(|it| it.forecast.strands_writes) {
+            note!("warning: {STRANDED_WRITES}");
+        }
+        for line in describe_clients(preview).lines() {
+            note!("{line}");
+        }
+    }
+
+    /// Returns the typed command with the consent that it lacks.
+    fn advice(&self, typed: &[String], request: &RollBack, losses: &Losses<'_>) -> String {
+        let accepted = request.accept_loss.iter().map(String::as_str);
+        let models = BTreeSet::from_iter(accepted.chain(losses.values().flatten().copied()));
+        let models = Vec::from_iter(models);
+        format!(
+            "To roll back and lose data ({}) on {}, run:\n  {} --accept-loss {}",
+            models.join(", "),
+            format_names(self.nodes),
+            command_without(typed, &["--accept-loss"]),
+            shell_quote(&models.join(","))
+        )
+    }
+}
+
+/// The models for which each refusing node needs consent.
+type Losses<'a> = BTreeMap<&'a str, Vec<&'a str>>;
+
+fn find_losses(preview: &Preview) -> Losses<'_> {
+    let nodes = preview.waves.iter().flatten();
+    let losses = nodes.map(|it| (it.node.as_str(), Vec::from_iter(it.forecast.losses())));
+    losses.filter(|(_, models)| !models.is_empty()).collect()
+}
