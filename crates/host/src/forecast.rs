@@ -2,7 +2,9 @@
 //! see. It changes nothing, and reports nothing that it could not determine.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
+use aegis_updates_host_database::adapter::aegis::count::OLD_SECRETS;
 use aegis_updates_host_managers::ProcessManager;
 use aegis_updates_host_os::installation::install::Install;
 use aegis_updates_host_os::process::command_line::CommandLine;
@@ -10,6 +12,7 @@ use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_model::forecast::{ClientImpact, Forecast, SettingsForecast};
+use tokio::time::timeout;
 
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
@@ -20,6 +23,9 @@ use crate::protection::preview::DataPreview;
 use crate::protection::secrets::volatile;
 use crate::protection::settings::NextStart;
 
+/// The rehearsal reports what a restart forgets too, so a slow database must not delay the rest.
+const FORGETS_TIMEOUT: Duration = Duration::from_millis(700);
+
 pub struct Forecaster<'a> {
     pub catalog: &'a Catalog,
     pub preview: &'a DataPreview,
@@ -29,6 +35,7 @@ pub struct Forecaster<'a> {
     /// `host:port` at which the daemon reaches the database.
     pub address: &'a str,
     pub clients_wait: bool,
+    pub carries_secrets: bool,
     /// No load balancer polls this host, and no hook drives one.
     pub has_no_balancer: bool,
 }
@@ -65,6 +72,8 @@ impl Forecaster<'_> {
                 .then_some(ClientImpact::Unprotected);
             return forecast;
         }
+        let forgets = timeout(FORGETS_TIMEOUT, Box::pin(self.forgotten(&launch))).await;
+        forecast.forgets = forgets.unwrap_or_default();
         forecast.cannot_rehearse =
             may_fail && !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
         if !adapter.can_refuse_clients() {
@@ -142,6 +151,28 @@ impl Forecaster<'_> {
     async fn is_unavailable(&self, probe: Job) -> bool {
         let result = self.catalog.helper.run::<()>(probe).await;
         result.is_err_and(|why| !why.may_pass())
+    }
+
+    /// Returns the kinds of data that a restart is known to lose without needing consent.
+    async fn forgotten(&self, launch: &Launch) -> Vec<String> {
+        let Catalog {
+            adapter,
+            data_dir,
+            helper,
+        } = self.catalog;
+        let Ok(aegis) = adapter.as_aegis() else {
+            return Vec::new();
+        };
+        let mut kinds = aegis.forgotten(self.carries_secrets).await;
+        let location = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory);
+        // A vault with a key file keeps them. The daemon's sandbox can hide the directory.
+        let has_no_key = |it: Location| {
+            it.path.is_dir() && matches!(it.path.join("vault/vault.key").try_exists(), Ok(false))
+        };
+        if !run_blocking(move || location.is_none_or(has_no_key)).await {
+            kinds.retain(|kind| kind != OLD_SECRETS);
+        }
+        kinds
     }
 
     /// Returns the models that have records, except those that a plan carries across the restart.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::data::OTHER_FILES;
+use crate::data::reasons::Finding;
 use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
 /// The warning for `Forecast::strands_writes` (R20).
@@ -26,6 +27,10 @@ pub struct Forecast {
     pub erases: BTreeSet<String>,
     /// The database has no data directory, so a restart may also erase points that cannot be counted.
     pub may_erase_points: bool,
+    /// The kinds of data that a restart loses without needing consent, such as logins.
+    pub forgets: Vec<String>,
+    /// The addresses in the database's `--peers` that belong to no node of the cluster.
+    pub outside_peers: Vec<String>,
     /// The host cannot run a rehearsal.
     pub cannot_rehearse: bool,
     /// The host cannot store the writes that peers replicate during the restart.
@@ -148,6 +153,24 @@ impl Forecast {
         erased.chain(self.misses_writes.then_some(REPLICATED_WRITES))
     }
 
+    /// Returns the warnings that apply to every kind of plan that restarts the node.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::from_iter(self.erasure_warning());
+        warnings.extend(self.save_risk.map(|it| it.to_string()));
+        if !self.forgets.is_empty() {
+            // The CLI omits the rehearsal's finding if it has the same text.
+            warnings.push(Finding::Forgotten(self.forgets.clone()).to_string());
+        }
+        if !self.outside_peers.is_empty() {
+            warnings.push(format!(
+                "--peers lists {}, which is not the address of any node. A plan neither restarts nor checks a peer \
+                 whose host has not joined the cluster. To add that host, see docs/getting-started/first-roll.md",
+                self.outside_peers.join(", ")
+            ));
+        }
+        warnings
+    }
+
     pub fn erasure_warning(&self) -> Option<String> {
         let models = Vec::from_iter(self.erases.iter().cloned()).join(",");
         if models.is_empty() {
@@ -173,6 +196,8 @@ mod tests {
             strands_writes: false,
             save_risk: None,
             firewall: None,
+            forgets: Vec::new(),
+            outside_peers: Vec::new(),
             may_erase_points: false,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,

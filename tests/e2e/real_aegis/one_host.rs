@@ -141,7 +141,7 @@ fn host_setups_interrupted_set_up_with_a_node_in_memory() {
         tail -n 1 screen | grep -e '--nodes axonml,nexusscribe'
         aegis-updates doctor | grep 'on dashboard: .* a reboot or any restart erases its data'
         in_terminal "$roll" 1 > refusal || {{ cat refusal; false; }}
-        cat refusal; grep -q 'leaves out dashboard' refusal
+        cat refusal; grep -q 'leaves out dashboard' refusal; grep -F 'lose data (keys) on dashboard' refusal
         serves {NEW} 7001; serves {NEW} 9091; curl -fs localhost:9090/api/v1/kv/keys/a
         aegis-updates status; within 20 status_has ^OK; exits_with 1 status_has 'aegis-updates roll '
         aegis-updates adopt 2>&1 | grep 'no change'

@@ -79,7 +79,11 @@ async fn good_release_needs_no_flag(node: &Node, binary: &[u8], expected: &Expec
         "a restart forgets: old versions of secrets, streams",
         &unclaimed,
     ];
-    assert_output(&node.roll("good", binary, "").await, 0, &notes);
+    let rolled = node.roll("good", binary, "").await;
+    assert_output(&rolled, 0, &notes);
+    let progress = String::from_utf8_lossy(&rolled.stderr);
+    let (preview, _) = progress.split_once("takes about").unwrap();
+    assert!(preview.contains("a restart forgets: streams"), "{preview}");
     expected.assert_kept(node, "after the roll").await;
     assert_output(
         &node.run_plan("rollback").await,

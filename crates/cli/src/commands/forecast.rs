@@ -137,14 +137,14 @@ struct Flags<'a> {
 impl Flags<'_> {
     /// Completes a sentence such as "To proceed" with the cost on `nodes`, and appends the command.
     fn describe(&self, nodes: &[&str], mut command: String) -> String {
-        let mut cost = "without a rehearsal";
+        let mut cost = "without a rehearsal".to_owned();
         if self.skips_rehearsal {
             command += " --skip-rehearsal";
         }
         if !self.losses.is_empty() {
-            let models = Vec::from_iter(self.losses.iter().copied()).join(",");
-            command += &format!(" --accept-loss {}", shell_quote(&models));
-            cost = "and lose that data";
+            let models = Vec::from_iter(self.losses.iter().copied());
+            command += &format!(" --accept-loss {}", shell_quote(&models.join(",")));
+            cost = format!("and lose data ({})", models.join(", "));
         }
         format!("{cost} on {}, run:\n  {command}", format_names(nodes))
     }
@@ -244,6 +244,7 @@ mod tests {
         };
         let groups = [(flags("keys"), vec!["a"]), (flags("sql"), vec!["b"])].into();
         let text = advice(&["restart".to_owned()], &groups, &["c", "d"]);
+        assert!(text.contains("to proceed and lose data (keys) on a, run:"));
         let commands = text
             .lines()
             .filter_map(|it| it.strip_prefix("  aegis-updates restart "));

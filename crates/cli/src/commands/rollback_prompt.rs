@@ -105,15 +105,14 @@ impl Prompt<'_> {
             let firewall = node.forecast.firewall.iter();
             let firewall =
                 firewall.map(|why| format!("the rollback will be refused, because {why}"));
-            let mut warnings = Vec::from_iter(node.forecast.erasure_warning());
-            warnings.extend(node.forecast.save_risk.map(|it| it.to_string()));
-            for warning in warnings.into_iter().chain(firewall) {
+            for warning in node.forecast.warnings().into_iter().chain(firewall) {
                 groups.entry(warning).or_default().push(node.node.as_str());
             }
         }
         for (warning, nodes) in &groups {
             note!("warning: on {}: {warning}", format_names(nodes));
         }
+        findings::PREVIEWED.get_or_init(|| groups.into_keys().collect());
         // The rest describes nodes that restart one at a time.
         if self.update.is_none_or(|it| it.strategy.hard_fork) {
             return;

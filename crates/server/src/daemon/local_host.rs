@@ -84,6 +84,7 @@ pub(crate) struct DaemonHost {
     pub catalog: Option<Catalog>,
     pub neighbors: Neighbors,
     pub clients_wait: bool,
+    pub carries_secrets: bool,
     /// Whether `after_drain` or `after_undrain` was configured at the daemon's start.
     pub has_drain_hooks: bool,
     /// `host:port` at which this daemon reaches its database.
@@ -358,6 +359,7 @@ impl DaemonHost {
             port: port.parse().ok()?,
             address: &self.database,
             clients_wait: self.clients_wait,
+            carries_secrets: self.carries_secrets,
             has_no_balancer: !self.has_drain_hooks && self.readiness.has_no_balancer(),
         })
     }
@@ -433,6 +435,7 @@ mod tests {
                 run_checks: Arc::new(|| Box::pin(async { Vec::new() })),
                 data_preview: None,
                 clients_wait: true,
+                carries_secrets: true,
                 has_drain_hooks: false,
                 database: String::new(),
                 catalog: None,

@@ -298,6 +298,7 @@ async fn start_control_plane(
         },
         neighbors: super::neighbors::of(config, config_path),
         clients_wait: config.database.clients_wait.unwrap_or(true),
+        carries_secrets: config.database.carry_secrets.unwrap_or(true),
         has_drain_hooks: has_drain_hooks(config),
         database: host::database_endpoint(&config.database.address)
             .unwrap_or_default()

@@ -47,10 +47,16 @@ impl<T: Clone> Cache<T> {
 impl MemberService {
     /// Returns the local host's forecast, which is empty after a timeout.
     pub async fn forecast(&self) -> Forecast {
+        let fresh = async {
+            let (mut forecast, outside_peers) =
+                tokio::join!(self.local_host.forecast(), self.find_outside_peers());
+            forecast.outside_peers = outside_peers;
+            forecast
+        };
         let forecast = self
             .forecasts
             .forecast
-            .get(FORECAST_LIFETIME, self.local_host.forecast());
+            .get(FORECAST_LIFETIME, Box::pin(fresh));
         timeout(CHECK_TIMEOUT, forecast).await.unwrap_or_default()
     }
 
@@ -118,8 +124,7 @@ impl MemberService {
             };
             node.forecast = forecast.under(&spec.data);
             // The hosts' cautions already have the other causes.
-            let mut cautions = Vec::from_iter(node.forecast.erasure_warning());
-            cautions.extend(node.forecast.save_risk.map(|it| it.to_string()));
+            let mut cautions = node.forecast.warnings();
             if spec.kind() != Kind::Rollback {
                 let is_restart = spec.kind() == Kind::Restart;
                 cautions.extend(

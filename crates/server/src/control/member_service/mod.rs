@@ -12,6 +12,7 @@ mod host_checks;
 mod host_reports;
 mod join;
 mod membership;
+mod outside_peers;
 mod preview;
 mod service_impl;
 mod submit;
