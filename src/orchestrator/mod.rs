@@ -182,6 +182,7 @@ impl UpdateOrchestrator {
             nodes,
             accept_loss: self.accept_loss.clone(),
             skip_rehearsal: self.skip_rehearsal,
+            ..RollBack::default()
         };
         let started: PlanWriteResponse = client.roll_back_plan(id, &body).await?;
         Ok(started.plan.id().to_string())

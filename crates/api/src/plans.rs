@@ -175,6 +175,10 @@ pub struct RollBack {
     /// Skip the rehearsal of the binary on a copy of the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_rehearsal: bool,
+    /// For a plan that has ended, pause before the first node if the rehearsal finds that requests
+    /// would fail.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub review: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -39,12 +39,12 @@ pub(super) fn is_interactive(session: &Session) -> bool {
 /// Returns whether this plan can pause for a question after its rehearsal. Warns if only the
 /// cluster version prevents that.
 pub(super) async fn can_review(session: &Session, body: &CreatePlan) -> Result<bool, Failure> {
-    if !is_interactive(session) || body.kind != Kind::Update || body.skip_rehearsal {
+    if !is_interactive(session) || body.kind == Kind::Drain || body.skip_rehearsal {
         return Ok(false);
     }
     let cluster: Cluster = session.client.cluster().await?;
     let is_supported = cluster.version >= version::Cluster::THIRD;
-    if !is_supported {
+    if !is_supported && body.kind == Kind::Update {
         note!(
             "warning: below cluster version 3, a roll continues even if a rollback would lose data. To check first, replace `roll` with `plan preview --rehearse`"
         );
@@ -123,13 +123,25 @@ pub(super) fn print_pause(plan: &Plan) {
 /// Follows a plan to its end, and asks the operator if it pauses for a review.
 pub(super) async fn watch_and_review(session: &Session, id: &str) -> CommandResult {
     let exit = watch::watch(session, id, PlanStatus::Completed).await?;
-    if exit != Exit::NeedsOperator
-        || !is_interactive(session)
-        || !awaits_review(&fetch(session, id).await?)
-    {
+    review(session, id, exit, PlanStatus::Completed).await
+}
+
+/// If the plan that was followed until `exit` awaits its review, asks the operator and follows it to
+/// its end. `expected` is the final status that counts as success.
+pub(super) async fn review(
+    session: &Session,
+    id: &str,
+    exit: Exit,
+    expected: PlanStatus,
+) -> CommandResult {
+    if exit != Exit::NeedsOperator || !is_interactive(session) {
         return Ok(exit);
     }
-    let Some(is_confirmed) = ask().await else {
+    let plan = fetch(session, id).await?;
+    if !awaits_review(&plan) {
+        return Ok(exit);
+    }
+    let Some(is_confirmed) = ask(plan.kind).await else {
         remark("");
         note!("no decision was made, so {id} stays paused");
         return Ok(exit);
@@ -148,7 +160,7 @@ pub(super) async fn watch_and_review(session: &Session, id: &str) -> CommandResu
     } else {
         note!("your reply was not applied, because {id} was resumed or ended in the meantime");
     }
-    watch::watch(session, id, PlanStatus::Completed).await
+    watch::watch(session, id, expected).await
 }
 
 async fn fetch(session: &Session, id: &str) -> Result<Plan, Failure> {
@@ -157,11 +169,16 @@ async fn fetch(session: &Session, id: &str) -> Result<Plan, Failure> {
 }
 
 /// Returns the operator's decision, or `None` after Ctrl-C or the end of the input.
-async fn ask() -> Option<bool> {
+async fn ask(kind: Kind) -> Option<bool> {
+    let verb = match kind {
+        Kind::Restart => "Restart",
+        Kind::Rollback => "Roll back",
+        Kind::Update | Kind::Drain => "Roll",
+    };
     let reply = async {
         let (sender, receiver) = oneshot::channel();
         // A blocking task would keep the runtime from shutting down after Ctrl-C.
-        std::thread::spawn(move || sender.send(read_decision()));
+        std::thread::spawn(move || sender.send(read_decision(verb)));
         receiver.await.ok().flatten()
     };
     tokio::select! {
@@ -173,9 +190,9 @@ async fn ask() -> Option<bool> {
 }
 
 /// Asks until the reply is clear, so that an Enter pressed during the rehearsal decides nothing.
-fn read_decision() -> Option<bool> {
+fn read_decision(verb: &str) -> Option<bool> {
     loop {
-        let _ = write!(stderr(), "Roll anyway? [y/n] ");
+        let _ = write!(stderr(), "{verb} anyway? [y/n] ");
         let line = stdin().lines().next()?.ok()?;
         match line.trim().to_lowercase().as_str() {
             "y" | "yes" => return Some(true),

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep};
 use super::plan_flow::execute_when_approved;
 use super::plan_prompt::with_warnings;
 use super::rollback_prompt::Prompt;
-use super::watch;
+use super::{findings, watch};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::DataArgs;
@@ -72,7 +72,7 @@ pub(crate) async fn rollback(
     };
     let selected = summary.newest_update.as_ref().filter(is_selected);
     check_unambiguous(&summary, selected.filter(|_| plan_id.is_none()))?;
-    let request = data.into_rollback_request();
+    let mut request = data.into_rollback_request();
     // Decide which plan to roll back, and confirm it.
     let id = match (selected, plan_id.as_ref()) {
         // The named plan is not the newest update.
@@ -93,7 +93,7 @@ pub(crate) async fn rollback(
                 nodes: &nodes,
                 question: &question,
             };
-            if let Some(exit) = prompt.confirm(session, &request).await? {
+            if let Some(exit) = prompt.confirm(session, &mut request).await? {
                 return Ok(exit);
             }
             id.clone()
@@ -116,8 +116,9 @@ pub(crate) async fn rollback(
                 {
                     return Ok(Exit::Reached);
                 }
-                return watch::watch(session, &rollback_plan.to_string(), PlanStatus::RolledBack)
-                    .await;
+                let id = rollback_plan.to_string();
+                let exit = watch::watch(session, &id, PlanStatus::RolledBack).await?;
+                return findings::review(session, &id, exit, PlanStatus::RolledBack).await;
             }
             // `--yes` skips the prompt, but a script's log should still show why it may hang.
             if let Some(warning) =
@@ -137,7 +138,7 @@ pub(crate) async fn rollback(
                 nodes: &nodes,
                 question: &question,
             };
-            if let Some(exit) = prompt.confirm(session, &request).await? {
+            if let Some(exit) = prompt.confirm(session, &mut request).await? {
                 return Ok(exit);
             }
             id
@@ -238,12 +239,21 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
     let was_active = is_active(session, id).await;
     loop {
         // If the plan has ended, the response contains a new plan that performs the rollback.
-        let expected_status = |_: &_| PlanStatus::RolledBack;
+        let mut rollback_id = String::new();
+        let expected_status = |response: &PlanWriteResponse| {
+            rollback_id = response.plan.id().to_string();
+            PlanStatus::RolledBack
+        };
         // The first request has used the key from `--idempotency-key`.
         let key = session.globals.idempotency_key.clone();
         let key = key.map(|key| if retried { key + "-remaining" } else { key });
         let request = session.client.roll_back_plan_keyed(id, body, key);
-        let outcome = watch::post_and_watch(session, request, expected_status).await;
+        let outcome = match watch::post_and_watch(session, request, expected_status).await {
+            Ok(exit) if body.review => {
+                findings::review(session, &rollback_id, exit, PlanStatus::RolledBack).await
+            }
+            outcome => outcome,
+        };
         // The rollback of an active plan omits nodes that were skipped, and those that started the
         // release outside the plan. A second request, after the plan has ended, includes them.
         if matches!(outcome, Ok(Exit::PlanFailed | Exit::Reached)) {

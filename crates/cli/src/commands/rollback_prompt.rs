@@ -9,6 +9,7 @@ use aegis_updates_api::plans::{CreatePlan, Preview, RollBack};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_host_os::system::shell::shell_quote;
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::forecast::STRANDED_WRITES;
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::spec::Kind;
@@ -39,13 +40,17 @@ pub(super) struct Prompt<'a> {
 
 impl Prompt<'_> {
     /// Prints the warnings and asks the question. If the rollback is certain to fail, reports that
-    /// instead, and returns the exit code with which it would have ended.
+    /// instead, and returns the exit code with which it would have ended. Requests a review if the
+    /// operator can give one.
     pub async fn confirm(
         &self,
         session: &Session,
-        request: &RollBack,
+        request: &mut RollBack,
     ) -> Result<Option<Exit>, Failure> {
         let is_interactive = findings::is_interactive(session);
+        // Older daemons reject the request's newer fields.
+        let is_current = is_interactive && has_version_7(session).await;
+        request.review = is_current && self.can_wait() && !request.skip_rehearsal;
         if let Some(preview) = self.preview_restart(session, request).await {
             let can_refuse = is_interactive && self.can_wait();
             if can_refuse && let Some(obstacle) = StagingObstacle::find_firewall(&preview) {
@@ -144,6 +149,12 @@ impl Prompt<'_> {
             shell_quote(&models.join(","))
         )
     }
+}
+
+/// Returns `false` after an error, which must not prevent a rollback.
+async fn has_version_7(session: &Session) -> bool {
+    let cluster = session.client.cluster().await;
+    cluster.is_ok_and(|it| it.version >= Cluster::SEVENTH)
 }
 
 /// The models for which each refusing node needs consent.

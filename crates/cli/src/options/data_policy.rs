@@ -42,9 +42,9 @@ impl DataArgs {
     /// Builds a request to roll back all of a plan's nodes with these flags.
     pub fn into_rollback_request(self) -> RollBack {
         RollBack {
-            nodes: None,
             accept_loss: self.accept_loss,
             skip_rehearsal: self.skip_rehearsal,
+            ..RollBack::default()
         }
     }
 }

@@ -185,8 +185,9 @@ pub(crate) fn pause_for_review(
     if let Some(policy) = &mut state.plan_mut(plan.id)?.data {
         policy.review = Some(RehearsalReview::Settled);
     }
-    // The preview of an irreversible plan has already warned that there is no rollback.
-    if review != Some(RehearsalReview::Due) || plan.is_irreversible() {
+    // Members below cluster version 7 never pause an irreversible plan.
+    let is_exempt = plan.is_irreversible() && state.head.version < Cluster::SEVENTH;
+    if review != Some(RehearsalReview::Due) || is_exempt {
         return Ok(());
     }
     pause_plan(state, context, plan.id, REVIEW_PAUSE.to_owned())

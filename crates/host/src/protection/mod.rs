@@ -171,7 +171,7 @@ impl Protector {
                 let deadlines = intent.map(|it| it.deadlines.clone()).unwrap_or_default();
                 let long_wait = session.record_forecast(task, &deadlines, &prepared.findings);
                 prepared.findings.extend(long_wait);
-                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, &task.policy);
+                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, task);
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
                     settings_notes

@@ -22,7 +22,7 @@ use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
-use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
+use aegis_updates_model::plans::data_policy::RehearsalReview;
 use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
@@ -90,15 +90,16 @@ pub struct DataOutcome {
 }
 
 impl DataOutcome {
-    pub fn from_rehearsal(findings: &[Finding], policy: &DataPolicy) -> Self {
-        let can_pause = policy
+    pub fn from_rehearsal(findings: &[Finding], task: &DataTask) -> Self {
+        let can_pause = task
+            .policy
             .review
             .is_some_and(|review| review != RehearsalReview::Settled);
-        let needs_review = |finding: &Finding| {
-            matches!(
-                finding,
-                Finding::RollbackWouldLose(_) | Finding::RequestsWillFail { .. }
-            )
+        let needs_review = |finding: &Finding| match finding {
+            // The preview of an irreversible plan has already warned that there is no rollback.
+            Finding::RollbackWouldLose(_) => !task.is_irreversible,
+            Finding::RequestsWillFail { .. } => true,
+            _ => false,
         };
         Self {
             pause: can_pause && findings.iter().any(needs_review),
@@ -402,6 +403,7 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
 #[cfg(test)]
 mod tests {
     use aegis_updates_model::base::digest::Digest;
+    use aegis_updates_model::plans::data_policy::DataPolicy;
 
     use super::*;
 
@@ -417,9 +419,25 @@ mod tests {
             (15_001, &reviewed, 1, true),
             (70_000, &DataPolicy::default(), 1, false),
         ] {
-            let outcome = DataOutcome::from_rehearsal(Finding::of_wait(took_ms).as_slice(), policy);
+            let task = DataTask {
+                policy: policy.clone(),
+                ..DataTask::recovery(Digest::of(b"new"))
+            };
+            let outcome = DataOutcome::from_rehearsal(Finding::of_wait(took_ms).as_slice(), &task);
             assert_eq!((outcome.notes.len(), outcome.pause), (notes, pause));
         }
+    }
+
+    #[test]
+    fn irreversible_plan_pauses_only_for_failing_requests() {
+        let mut task = DataTask::recovery(Digest::of(b"new"));
+        task.policy.review = Some(RehearsalReview::Requested);
+        let loss = [Finding::RollbackWouldLose(Vec::new())];
+        assert!(DataOutcome::from_rehearsal(&loss, &task).pause);
+        task.is_irreversible = true;
+        assert!(!DataOutcome::from_rehearsal(&loss, &task).pause);
+        let wait = Finding::of_wait(70_000);
+        assert!(DataOutcome::from_rehearsal(wait.as_slice(), &task).pause);
     }
 
     #[test]

@@ -12,7 +12,9 @@ use aegis_updates_model::plans::spec::{InvalidRestore, Kind, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 
 use crate::journal::fact::Fact;
-use crate::state_machine::commands::{AcknowledgeLoss, Command, ResumePlan, RollBackPlan};
+use crate::state_machine::commands::{
+    AcknowledgeLoss, CancelPlan, Command, ResumePlan, RollBackPlan,
+};
 use crate::state_machine::data_checks;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
@@ -200,4 +202,72 @@ fn review_pauses_once_after_the_last_rehearsal_and_only_if_needed() {
         cluster.apply_as_operator(resume.into()).unwrap();
         assert_eq!(cluster.status(), Status::InProgress);
     }
+}
+
+/// Stages these nodes, whose rehearsals all need a review.
+fn stage_with_findings(cluster: &mut TestCluster, numbers: &[u64]) {
+    for &number in numbers {
+        let rollback_target = old_binary();
+        cluster
+            .report(number, Report::Preflight { rollback_target })
+            .unwrap();
+        let (notes, pause) = (Vec::new(), true);
+        cluster
+            .report(number, Report::Data { notes, pause })
+            .unwrap();
+        cluster
+            .report_result(number, IntentResult::Staged, false)
+            .unwrap();
+    }
+}
+
+#[test]
+fn irreversible_plan_is_reviewed_from_cluster_version_7() {
+    for (version, is_paused) in [(Cluster::SIXTH, false), (Cluster::SEVENTH, true)] {
+        let mut reviewed = spec(Strategy::default());
+        reviewed.data.review = Some(RehearsalReview::Requested);
+        reviewed.release.as_mut().unwrap().irreversible = true;
+        let mut cluster = at_version(TestCluster::with_nodes(3), version);
+        cluster.apply_as_operator(reviewed.into()).unwrap();
+        cluster.apply_as_operator(execute()).unwrap();
+        stage_with_findings(&mut cluster, &[1, 2, 3]);
+        assert_eq!(matches!(cluster.status(), Status::Paused { .. }), is_paused);
+    }
+}
+
+/// Returns a cluster whose update has ended after nodes 2 and 3.
+fn updated() -> TestCluster {
+    let rolling = TestCluster::rolling(3, Strategy::default());
+    let mut cluster = at_version(rolling, Cluster::SEVENTH);
+    cluster.update(2);
+    cluster.update(3);
+    let cancel = CancelPlan { plan: PLAN };
+    cluster.apply_as_operator(cancel.into()).unwrap();
+    assert_eq!(cluster.status(), Status::Cancelled);
+    cluster
+}
+
+fn roll_back(cluster: &mut TestCluster, data: DataPolicy) -> Result<Reply, Refusal> {
+    let (plan, nodes) = (PLAN, None);
+    cluster.apply_as_operator(RollBackPlan { plan, nodes, data }.into())
+}
+
+#[test]
+fn reviewed_rollback_pauses_before_its_first_node_and_resumes() {
+    let mut cluster = updated();
+    let data = DataPolicy {
+        review: Some(RehearsalReview::Requested),
+        ..DataPolicy::default()
+    };
+    let Ok(Reply::Plan { id: plan, .. }) = roll_back(&mut cluster, data) else {
+        panic!("the rollback should be a plan of its own");
+    };
+    stage_with_findings(&mut cluster, &[2, 3]);
+    let status = |cluster: &TestCluster| cluster.state.plan(plan).unwrap().status.clone();
+    assert!(matches!(status(&cluster), Status::Paused { .. }));
+    let direction = None;
+    cluster
+        .apply_as_operator(ResumePlan { plan, direction }.into())
+        .unwrap();
+    assert_eq!(status(&cluster), Status::InProgress);
 }

@@ -17,6 +17,7 @@ use aegis_updates_cluster::state_machine::commands::{
 use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::approval::statement;
+use aegis_updates_model::plans::data_policy::RehearsalReview;
 
 use super::compat::read_back_plan;
 use crate::http::call::{Call, parse_node_names, truncate_input};
@@ -122,8 +123,12 @@ async fn cancel(call: Call) -> Result<PlanWriteResponse, Problem> {
 async fn rollback(call: Call, body: RollBack) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
     let nodes = body.nodes.as_deref().map(parse_node_names).transpose()?;
-    let data =
+    let mut data =
         super::plan_request::data_policy(&call, &body.accept_loss, body.skip_rehearsal).await?;
+    // The rollback of an active plan has no rehearsal before its first node.
+    if body.review && call.read().await?.state.plan(plan)?.status.is_final() {
+        data.review = Some(RehearsalReview::Requested);
+    }
     submit_for_plan(&call, plan, RollBackPlan { plan, nodes, data }).await
 }
 

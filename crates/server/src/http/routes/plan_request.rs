@@ -65,7 +65,7 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     // A rehearsal is a trial run of the binary on a copy of the data.
     let mut data = data_policy(call, &body.accept_loss, body.skip_rehearsal).await?;
     data.rehearse_only = body.rehearse_only;
-    data.review = (body.review && release.is_some()).then_some(RehearsalReview::Requested);
+    data.review = (body.review && drain.is_none()).then_some(RehearsalReview::Requested);
     data.restore_copy.clone_from(&body.restore_copy);
     if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
         return Err(Kind::MalformedBody
