@@ -219,14 +219,24 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
             "on n2: the rollback would lose data",
             "Last update: 1.0.0 → 1.1.0",
             "add --accept-loss documents",
+            "rollback p-1 --accept-loss documents --accept-loss-on n2",
         ],
     );
-    let accepted = run_cli(
-        &cluster,
-        "n1",
-        &["--yes", "rollback", "--accept-loss", "documents"],
-    )
-    .await;
+    let accept_on = async |node: &str| {
+        let consent = ["--accept-loss", "documents", "--accept-loss-on", node];
+        run_cli(
+            &cluster,
+            "n1",
+            &[&["--yes", "rollback"], &consent[..]].concat(),
+        )
+        .await
+    };
+    assert_output(
+        &accept_on("n3").await,
+        NEEDS_OPERATOR,
+        &["on n2: the rollback would lose data", "applied only to n3"],
+    );
+    let accepted = accept_on("n2").await;
     assert_output(
         &accepted,
         0,

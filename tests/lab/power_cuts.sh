@@ -83,7 +83,7 @@ recover() { # SCENARIO
     # The plan may fail or ask for an operator, but it must not hang.
     ((code != 124))
     # The deleted keys can be restored only at the cost of the newer ones. That must not cost a document.
-    if [[ $1 == automatic-rollback && $code == 13 ]] && remedy=$(grep -m 1 -oP 'aegis-updates rollback \S+ --accept-loss keys$' status.log); then
+    if [[ $1 == automatic-rollback && $code == 13 ]] && remedy=$(grep -m 1 -oP 'aegis-updates rollback \S+ --accept-loss keys(?= --accept-loss-on|$)' status.log); then
         type_command "$remedy"
     fi
     check_and_write

@@ -151,6 +151,10 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
 
 /// If the newest plan was refused for lack of consent, returns its command with the advised flag.
 fn with_advised_consent(world: &World, command: &str) -> Option<String> {
+    // Only `status` names the further nodes that need consent.
+    if command.contains("--accept-loss-on") {
+        return None;
+    }
     let detail = world
         .oracle
         .state
@@ -309,7 +313,12 @@ fn data_policy(flags: &[&str]) -> DataPolicy {
         .iter()
         .skip_while(|it| **it != "--restore-copy")
         .nth(1);
+    let covered = flags
+        .iter()
+        .skip_while(|it| **it != "--accept-loss-on")
+        .nth(1);
     DataPolicy {
+        accept_loss_on: covered.map(|it| it.split(',').map(|it| it.parse().unwrap()).collect()),
         restore_copy: copy.and_then(|it| it.parse().ok()),
         accept_loss: models.map(str::to_owned).collect(),
         skip_rehearsal: flags.contains(&"--skip-rehearsal"),

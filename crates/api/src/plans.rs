@@ -172,6 +172,10 @@ pub struct RollBack {
     /// Data models in which a loss does not stop the plan, such as `vault`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_loss: Vec<String>,
+    /// The nodes to which `accept_loss` applies. Defaults to all. Requires cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<NodeName>>)]
+    pub accept_loss_on: Option<Vec<String>>,
     /// Skip the rehearsal of the binary on a copy of the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_rehearsal: bool,

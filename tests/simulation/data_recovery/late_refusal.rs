@@ -74,7 +74,7 @@ fn current_binary_starts_again_and_the_advice_completes_the_rollback() {
     let member = &world.members[0];
     let waits = explain(&member.state, &world.view(member.id));
     let mut commands = waits.iter().flat_map(|it| &it.help).map(|it| &it.command);
-    let command = commands.find(|it| it.ends_with("--accept-loss other-files"));
+    let command = commands.find(|it| it.contains("--accept-loss other-files"));
     run_command(&mut world, command.unwrap_or_else(|| panic!("{waits:?}"))).unwrap();
     world.run_until(60_000, |_| false);
     assert!(serves(&world) && !world.oracle.has_violation());

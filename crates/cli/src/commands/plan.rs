@@ -23,7 +23,7 @@ use super::{approval, roll, rollback, status, watch};
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::options::data_policy;
-use crate::options::data_policy::DataArgs;
+use crate::options::data_policy::{DataArgs, RollbackDataArgs};
 use crate::output::{Column, columns};
 use crate::session::{CommandResult, Session};
 use crate::{confirm, output};
@@ -189,7 +189,7 @@ pub enum PlanVerb {
         /// Plan to roll back
         plan: String,
         #[command(flatten)]
-        data: DataArgs,
+        data: RollbackDataArgs,
     },
 }
 

@@ -27,7 +27,7 @@ use super::rollback_prompt::Prompt;
 use super::{findings, watch};
 use crate::confirm;
 use crate::exit::{Exit, Failure};
-use crate::options::data_policy::DataArgs;
+use crate::options::data_policy::RollbackDataArgs;
 use crate::output::term::note;
 use crate::session::{CommandResult, Session};
 
@@ -44,10 +44,10 @@ pub struct RollbackArgs {
     /// Cancels the update if it is still running, and works past the point of no return. Each
     /// updated node is stopped, restored from its database backup and started on its previous
     /// release. Every host needs a restore hook (`hooks.restore`).
-    #[arg(long, conflicts_with_all = ["accept_loss", "skip_rehearsal"])]
+    #[arg(long, conflicts_with_all = ["accept_loss", "accept_loss_on", "skip_rehearsal"])]
     restore: bool,
     #[command(flatten)]
-    data: DataArgs,
+    data: RollbackDataArgs,
 }
 
 pub(crate) async fn run(session: &Session, args: RollbackArgs) -> CommandResult {
@@ -63,7 +63,7 @@ pub(crate) async fn run(session: &Session, args: RollbackArgs) -> CommandResult 
 pub(crate) async fn rollback(
     session: &Session,
     plan_id: Option<String>,
-    data: DataArgs,
+    data: RollbackDataArgs,
 ) -> CommandResult {
     let summary: Summary = session.client.summary().await?;
     let is_selected = |update: &&NewestUpdate| {
@@ -144,7 +144,18 @@ pub(crate) async fn rollback(
             id
         }
     };
-    request_rollback(session, &id, &request).await
+    let exit = request_rollback(session, &id, &request).await?;
+    // A host that refuses asks for `--accept-loss`, and does not know that it was given for others.
+    if let Some(nodes) = request
+        .accept_loss_on
+        .filter(|_| exit == Exit::NeedsOperator)
+    {
+        note!(
+            "--accept-loss applied only to {}. If another node would lose data, add it to --accept-loss-on",
+            format_names(&nodes)
+        );
+    }
+    Ok(exit)
 }
 
 /// Returns the nodes that a rollback may change: all those of an active plan, and otherwise those

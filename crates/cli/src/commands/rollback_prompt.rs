@@ -64,11 +64,18 @@ impl Prompt<'_> {
                     "the data checks on {} would refuse this rollback. Nothing was changed",
                     format_names(&Vec::from_iter(losses.keys().copied()))
                 ));
-                note!("{}", self.advice(&typed_arguments(), request, &losses));
+                let advice = advice(&typed_arguments(), request, &losses, self.nodes, is_current);
+                note!("{advice}");
                 return Ok(Some(Exit::NeedsOperator));
             }
         }
-        warn_of_consent(&request.accept_loss, self.nodes);
+        let mut covered = self.nodes.to_vec();
+        covered.retain(|node| covers(request, node));
+        warn_of_consent(&request.accept_loss, &covered);
+        let is_broad = !request.accept_loss.is_empty() && request.accept_loss_on.is_none();
+        if is_broad && is_current && covered.len() > 1 {
+            note!("To accept it only on some of them, add `--accept-loss-on NODE`");
+        }
         confirm::yes_no(session, self.question)?;
         Ok(None)
     }
@@ -84,7 +91,7 @@ impl Prompt<'_> {
             && nodes.all(|it| it.in_balancer == Some(true))
     }
 
-    /// Previews a restart of the same nodes. Each forecast omits what `request` allows.
+    /// Previews a restart of the same nodes. Each forecast omits the losses that `request` accepts.
     async fn preview_restart(&self, session: &Session, request: &RollBack) -> Option<Preview> {
         let policy = DataPolicy::new(&request.accept_loss, request.skip_rehearsal).ok()?;
         let body = CreatePlan {
@@ -98,7 +105,9 @@ impl Prompt<'_> {
         let preview = timeout(limit, session.client.preview_plan(&body)).await;
         let mut preview: Preview = preview.ok()?.ok()?;
         for node in preview.waves.iter_mut().flatten() {
-            node.forecast = node.forecast.clone().under(&policy);
+            if covers(request, node.node.as_str()) {
+                node.forecast = node.forecast.clone().under(&policy);
+            }
         }
         Some(preview)
     }
@@ -135,20 +144,39 @@ impl Prompt<'_> {
             note!("{line}");
         }
     }
+}
 
-    /// Returns the typed command with the consent that it lacks.
-    fn advice(&self, typed: &[String], request: &RollBack, losses: &Losses<'_>) -> String {
-        let accepted = request.accept_loss.iter().map(String::as_str);
-        let models = BTreeSet::from_iter(accepted.chain(losses.values().flatten().copied()));
-        let models = Vec::from_iter(models);
-        format!(
-            "To roll back and lose data ({}) on {}, run:\n  {} --accept-loss {}",
-            models.join(", "),
-            format_names(self.nodes),
-            command_without(typed, &["--accept-loss"]),
-            shell_quote(&models.join(","))
-        )
+/// Whether the request's `accept_loss` applies to this node.
+fn covers(request: &RollBack, node: &str) -> bool {
+    let nodes = request.accept_loss_on.as_ref();
+    nodes.is_none_or(|nodes| nodes.iter().any(|it| it == node))
+}
+
+/// Returns the typed command with the consent that it lacks. If `can_narrow`, that consent covers only
+/// the refusing nodes and those that the operator has named (R19).
+fn advice(
+    typed: &[String],
+    request: &RollBack,
+    losses: &Losses<'_>,
+    nodes: &[&str],
+    can_narrow: bool,
+) -> String {
+    let accepted = request.accept_loss.iter().map(String::as_str);
+    let models = BTreeSet::from_iter(accepted.chain(losses.values().flatten().copied()));
+    let models = Vec::from_iter(models);
+    let mut command = command_without(typed, &["--accept-loss", "--accept-loss-on"]);
+    command += &format!(" --accept-loss {}", shell_quote(&models.join(",")));
+    let is_named = |node: &str| request.accept_loss_on.is_some() && covers(request, node);
+    let mut covered = nodes.to_vec();
+    covered.retain(|node| !can_narrow || losses.contains_key(node) || is_named(node));
+    if covered.len() < nodes.len() {
+        command += &format!(" --accept-loss-on {}", covered.join(","));
     }
+    format!(
+        "To roll back and lose data ({}) on {}, run:\n  {command}",
+        models.join(", "),
+        format_names(&covered)
+    )
 }
 
 /// Returns `false` after an error, which must not prevent a rollback.
@@ -164,4 +192,30 @@ fn find_losses(preview: &Preview) -> Losses<'_> {
     let nodes = preview.waves.iter().flatten();
     let losses = nodes.map(|it| (it.node.as_str(), Vec::from_iter(it.forecast.losses())));
     losses.filter(|(_, models)| !models.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_covers_only_the_refusing_and_the_named_nodes() {
+        let typed = ["rollback", "--accept-loss=sql", "--accept-loss-on", "a"].map(str::to_owned);
+        let request = RollBack {
+            accept_loss: vec!["sql".to_owned()],
+            accept_loss_on: Some(vec!["a".to_owned()]),
+            ..RollBack::default()
+        };
+        let losses = Losses::from([("b", vec!["keys"])]);
+        let advise = |can_narrow| advice(&typed, &request, &losses, &["a", "b", "c"], can_narrow);
+        assert_eq!(
+            advise(true),
+            "To roll back and lose data (keys, sql) on a, b, run:\n  \
+             aegis-updates rollback --accept-loss keys,sql --accept-loss-on a,b"
+        );
+        assert!(
+            advise(false)
+                .ends_with("a, b, c, run:\n  aegis-updates rollback --accept-loss keys,sql")
+        );
+    }
 }

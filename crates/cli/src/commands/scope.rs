@@ -15,7 +15,7 @@ use super::roll::{self, RollArgs};
 use super::{approval, rollback};
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
-use crate::options::data_policy::DataArgs;
+use crate::options::data_policy::RollbackDataArgs;
 use crate::options::node_name;
 use crate::output;
 use crate::output::term::note;
@@ -83,7 +83,7 @@ pub enum ScopeVerb {
         /// Name of the scope
         name: NodeName,
         #[command(flatten)]
-        data: DataArgs,
+        data: RollbackDataArgs,
     },
     /// List the hosts that were unreachable during a scope's newest update
     ///
@@ -170,7 +170,7 @@ async fn approve(session: &Session, name: &NodeName, key: &Path) -> CommandResul
 
 /// Rolls back the scope's newest update. Fails if that update also includes nodes outside the
 /// scope.
-async fn roll_back(session: &Session, name: &NodeName, data: DataArgs) -> CommandResult {
+async fn roll_back(session: &Session, name: &NodeName, data: RollbackDataArgs) -> CommandResult {
     let scope = fetch_scope(session, name).await?;
     let id = scope.last_executed_update().map_err(Failure::usage)?;
     let PlanResponse { plan, .. } = session.client.plan(&id).await?;

@@ -22,7 +22,9 @@ use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_cluster::advice::wait::Wait;
-use aegis_updates_cluster::advice::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION};
+use aegis_updates_cluster::advice::wait_reasons::{
+    DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION, ROLLBACK_FAILED,
+};
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::text::split_log;
@@ -309,6 +311,9 @@ async fn settled_summary(
         let is_rollback = plan.takes_back.is_some() || plan.status == PlanStatus::RolledBack;
         let may_not_stick = is_rollback && has("mixed") && !has("host_trouble");
         let is_returning = receipt::still_out(plan, Some(&summary)).is_some();
+        // A refusing host's next sample names the consent that the advised command needs.
+        let lacks_advice = |wait: &Wait| wait.code == ROLLBACK_FAILED && wait.help.is_empty();
+        let is_behind = is_behind || is_rollback && summary.waits.iter().any(lacks_advice);
         if !(is_behind || may_not_stick || is_returning) || Instant::now() >= deadline {
             return Some(summary);
         }

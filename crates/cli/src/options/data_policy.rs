@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, RollBack};
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use clap::Args;
@@ -38,12 +39,32 @@ impl DataArgs {
         plan.skip_rehearsal |= self.skip_rehearsal;
         plan
     }
+}
 
+#[derive(Debug, Clone, Default, Args)]
+pub struct RollbackDataArgs {
+    #[command(flatten)]
+    data: DataArgs,
+    /// Apply --accept-loss only to these nodes, separated by commas
+    ///
+    /// The other nodes are rolled back too. If one of them would lose data, the rollback is refused.
+    #[arg(
+        long,
+        value_name = "NODE",
+        value_delimiter = ',',
+        requires = "accept_loss"
+    )]
+    accept_loss_on: Option<Vec<NodeName>>,
+}
+
+impl RollbackDataArgs {
     /// Builds a request to roll back all of a plan's nodes with these flags.
     pub fn into_rollback_request(self) -> RollBack {
+        let names = |nodes: Vec<NodeName>| nodes.iter().map(NodeName::to_string).collect();
         RollBack {
-            accept_loss: self.accept_loss,
-            skip_rehearsal: self.skip_rehearsal,
+            accept_loss: self.data.accept_loss,
+            accept_loss_on: self.accept_loss_on.map(names),
+            skip_rehearsal: self.data.skip_rehearsal,
             ..RollBack::default()
         }
     }

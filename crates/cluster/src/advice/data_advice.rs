@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::CopyId;
 use aegis_updates_model::data::status::{DataStatus, LossCause, LostData};
 use aegis_updates_model::fleet::node::Node;
@@ -296,7 +297,7 @@ fn accept_loss(state: &State, view: &ClusterView, name: &NodeName) -> Vec<Help> 
 
 /// Adds to each suggested rollback the flags without which a host refused the last one. A rollback
 /// that loses data is listed after the remedies that lose nothing.
-pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
+pub(crate) fn add_rollback_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
     let hosts = view.hosts.iter();
     let statuses: Vec<(&NodeName, &DataStatus)> = hosts
         .filter_map(|(name, host)| Some((name, &host.fresh_sample()?.remarks.data)))
@@ -322,10 +323,16 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
             .iter()
             .filter(|(_, it)| !it.rollback_loses.is_empty());
         let nodes: Vec<&str> = nodes.map(|(name, _)| name.as_str()).collect();
-        // Without a rehearsal, every host restores the named models.
-        let nodes = match is_unrehearsed {
-            true => "every node".to_owned(),
-            false => format!(
+        // Without a rehearsal, no host can tell what it must restore, so all restore the named models.
+        let can_narrow = state.head.version >= Cluster::SEVENTH && !is_unrehearsed;
+        let narrowing = match can_narrow && nodes.len() < state.nodes.len() {
+            true => format!(" --accept-loss-on {}", nodes.join(",")),
+            false => String::new(),
+        };
+        let nodes = match (is_unrehearsed, can_narrow) {
+            (true, _) => "every node".to_owned(),
+            (false, true) => nodes.join(", "),
+            (false, false) => format!(
                 "{} and any other node that cannot keep them",
                 nodes.join(", ")
             ),
@@ -336,7 +343,7 @@ pub(crate) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
             (true, changed) => format!("all secrets and changes to {changed}"),
             (false, changed) => format!("changes to {changed}"),
         };
-        flags += &format!(" --accept-loss {}", join_models(models(), ","));
+        flags += &format!(" --accept-loss {}{narrowing}", join_models(models(), ","));
         cost += &format!(", losing {lost} on {nodes}");
     }
     for wait in waits {

@@ -35,9 +35,13 @@ pub fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<Dat
         .as_ref()
         .filter(|_| plan.backup_to_restore(node).is_none())?;
     Some(match (is_rolling_back, plan.is_manual_rollback) {
-        (false, _) => policy.clone(),
+        (false, _) => policy.for_node(node),
         // A rollback inherits neither the plan's accepted losses nor its copy to restore.
-        (true, true) => plan.rollback_data.clone().unwrap_or_default(),
+        (true, true) => plan
+            .rollback_data
+            .clone()
+            .unwrap_or_default()
+            .for_node(node),
         (true, false) => DataPolicy::recovery(),
     })
 }

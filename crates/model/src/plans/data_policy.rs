@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::copy_id::CopyId;
+use crate::base::ids::NodeName;
 use crate::base::version::Cluster;
 
 /// A pseudo data model for the files that no model claims.
@@ -36,6 +37,9 @@ pub const MODEL_NAME_MAX: usize = 40;
 pub struct DataPolicy {
     /// Data models in which a loss does not stop the plan.
     pub accept_loss: BTreeSet<String>,
+    /// If present, a rollback accepts those losses only on these nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accept_loss_on: Option<Vec<NodeName>>,
     /// Skips the rehearsal of the release on a copy of the data.
     pub skip_rehearsal: bool,
     /// The plan ends after the rehearsal and restarts no node.
@@ -106,13 +110,25 @@ impl DataPolicy {
 
     /// Returns the lowest cluster protocol version in which a Raft command may carry this policy.
     pub fn min_cluster_version(&self) -> Cluster {
-        if self.restore_copy.is_some() || self.review.is_some() {
+        if self.accept_loss_on.is_some() {
+            Cluster::SEVENTH
+        } else if self.restore_copy.is_some() || self.review.is_some() {
             Cluster::THIRD
         } else if self.is_default() {
             Cluster::FIRST
         } else {
             Cluster::SECOND
         }
+    }
+
+    /// Returns the policy that one node applies.
+    pub fn for_node(&self, node: &NodeName) -> Self {
+        let mut policy = self.clone();
+        let covered = policy.accept_loss_on.take();
+        if covered.is_some_and(|nodes| !nodes.contains(node)) {
+            policy.accept_loss.clear();
+        }
+        policy
     }
 
     pub fn accepts(&self, model: &str) -> bool {

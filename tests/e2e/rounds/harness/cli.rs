@@ -67,7 +67,9 @@ impl CommandRun {
 
     /// Returns the comma-separated values of every occurrence of the flag.
     pub fn values_of(&self, flag: &str) -> Vec<&str> {
+        // The name of one flag can be the start of another.
         let lists = self.line.split(flag).skip(1);
+        let lists = lists.filter(|rest| !rest.starts_with('-'));
         let lists = lists.filter_map(|rest| rest.split_whitespace().next());
         lists.flat_map(|list| list.split(',')).collect()
     }

@@ -113,7 +113,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     apply_no_return(state, &mut waits);
     suggest_restore(state, &mut waits);
     replaced_binaries::add_advice(state, view, &mut waits);
-    data_advice::add_rollback_flags(view, &mut waits);
+    data_advice::add_rollback_flags(state, view, &mut waits);
     degraded::add_flags(state, view, &mut waits);
     outage::escalate_stuck_waits(view, &mut waits);
     waits.splice(0..0, outage::wait(state, view));

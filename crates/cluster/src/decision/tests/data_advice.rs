@@ -200,7 +200,7 @@ fn reported_cause_outranks_the_text_of_a_refusal() {
         sample(&mut fixture, 1).remarks.data.rollback_needs_login = Some(needs_login);
         let refusal = Wait::needs_operator("rollback_failed", &name(1), text);
         let mut waits = [refusal.suggest("to roll back", Remedy::Rollback(Some(PLAN)))];
-        add_rollback_flags(&fixture.view, &mut waits);
+        add_rollback_flags(&fixture.state, &fixture.view, &mut waits);
         assert_eq!(waits[0].help.len(), helps);
     }
 }
@@ -212,7 +212,7 @@ fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
         refuse_rollback(&mut fixture, 1, "vault");
         let refusal = Wait::needs_operator("rollback_failed", &name(1), why.to_string());
         let mut waits = [refusal.suggest("to roll back", Remedy::Rollback(Some(PLAN)))];
-        add_rollback_flags(&fixture.view, &mut waits);
+        add_rollback_flags(&fixture.state, &fixture.view, &mut waits);
         assert_eq!(
             commands(&waits[0]),
             ["rollback p-1", "rollback p-1 --accept-loss vault"]
@@ -337,6 +337,11 @@ fn lossy_rollback_gets_the_flags_of_all_hosts_and_comes_last() {
             .when
             .contains("on n2, n3 and any other")
     );
+    fixture.state.head.version = Cluster::SEVENTH;
+    let mixed = wait(&fixture, "mixed");
+    let narrowed = "rollback p-1 --accept-loss documents,sql --accept-loss-on n2,n3";
+    assert_eq!(commands(&mixed), ["roll 1.1.0", narrowed]);
+    assert!(mixed.help[1].when.ends_with("on n2, n3"));
 }
 
 #[test]

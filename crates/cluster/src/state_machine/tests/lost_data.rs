@@ -271,3 +271,37 @@ fn reviewed_rollback_pauses_before_its_first_node_and_resumes() {
         .unwrap();
     assert_eq!(status(&cluster), Status::InProgress);
 }
+
+fn consent_on(number: u64) -> DataPolicy {
+    DataPolicy {
+        accept_loss: ["sql".to_owned()].into(),
+        accept_loss_on: Some([name(number)].into()),
+        ..DataPolicy::default()
+    }
+}
+
+#[test]
+fn narrowed_consent_reaches_only_its_nodes() {
+    let mut ended = updated();
+    roll_back(&mut ended, consent_on(2)).unwrap();
+    let mut active = at_version(rolling(), Cluster::SEVENTH);
+    active.plan().data = Some(DataPolicy::default());
+    active.update(2);
+    active.update(3);
+    roll_back(&mut active, consent_on(2)).unwrap();
+    for number in [2, 3] {
+        let staged = ended.node(number).intent.clone().unwrap().data_policy;
+        let granted = data_checks::policy(active.plan(), &name(number), true);
+        for policy in [staged, granted] {
+            assert_eq!(policy.unwrap().accepts("sql"), number == 2);
+        }
+    }
+}
+
+#[test]
+fn narrowed_consent_needs_cluster_version_7_and_a_node_of_the_plan() {
+    let mut older = at_version(updated(), Cluster::SIXTH);
+    assert!(roll_back(&mut older, consent_on(2)).is_err());
+    let unknown = roll_back(&mut updated(), consent_on(4));
+    assert!(matches!(unknown, Err(Refusal::NotInPlan { .. })));
+}

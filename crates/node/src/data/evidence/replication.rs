@@ -52,7 +52,7 @@ impl ActivePlan {
         };
         (plan.kind != Kind::Drain && plan.backup_to_restore(node).is_none()).then(|| Self {
             id: plan.id,
-            accepts_loss: policies.any(|policy| policy.accepts(REPLICATED_WRITES)),
+            accepts_loss: policies.any(|policy| policy.for_node(node).accepts(REPLICATED_WRITES)),
             defers_reports: plan.is_advancing() && plan.can_roll_back(),
             is_node_in_progress: plan.nodes.get(node).is_some_and(is_granted),
         })

@@ -125,6 +125,9 @@ async fn rollback(call: Call, body: RollBack) -> Result<PlanWriteResponse, Probl
     let nodes = body.nodes.as_deref().map(parse_node_names).transpose()?;
     let mut data =
         super::plan_request::data_policy(&call, &body.accept_loss, body.skip_rehearsal).await?;
+    let covered = body.accept_loss_on.as_deref();
+    let covered = covered.map(parse_node_names).transpose()?;
+    data.accept_loss_on = covered.map(Vec::from_iter);
     // The rollback of an active plan has no rehearsal before its first node.
     if body.review && call.read().await?.state.plan(plan)?.status.is_final() {
         data.review = Some(RehearsalReview::Requested);

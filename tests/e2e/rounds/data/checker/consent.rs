@@ -27,7 +27,7 @@ pub fn given<'a>(history: &'a History, node: usize, model: &str) -> Vec<&'a Comm
         } else {
             later.min().unwrap_or(Duration::MAX)
         };
-        let nodes = run.values_of("--nodes");
+        let nodes = [run.values_of("--nodes"), run.values_of("--accept-loss-on")].concat();
         run.accepted_models().contains(&model)
             && (nodes.is_empty() || nodes.contains(&name(node).as_str()))
             && history.has_restarted(node, run.started..end)

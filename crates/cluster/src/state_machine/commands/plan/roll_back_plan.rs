@@ -57,6 +57,9 @@ impl Apply for RollBackPlan {
         let (id, node_subset) = (self.plan, self.nodes.as_ref());
         let plan = state.plan(id)?.clone();
         check_node_subset(&plan, node_subset)?;
+        if let Some(nodes) = &self.data.accept_loss_on {
+            check_in_plan(&plan, &nodes.iter().cloned().collect())?;
+        }
         // An automatic rollback may cover only the failed nodes. This command then widens it to
         // all.
         let covers_all_nodes = matches!(
@@ -107,23 +110,26 @@ impl RollBackPlan {
     }
 }
 
+/// Fails unless there are `nodes`, and the plan has them all.
+fn check_in_plan(plan: &Plan, nodes: &BTreeSet<NodeName>) -> Result<(), Refusal> {
+    if nodes.is_empty() {
+        return Err(Refusal::EmptyNodes);
+    }
+    match nodes.iter().find(|name| !plan.nodes.contains_key(name)) {
+        Some(node) => Err(Refusal::NotInPlan {
+            plan: plan.id,
+            node: node.clone(),
+        }),
+        None => Ok(()),
+    }
+}
+
 /// Validates the requested subset of nodes. An active plan can be rolled back only as a whole.
 fn check_node_subset(plan: &Plan, node_subset: Option<&BTreeSet<NodeName>>) -> Result<(), Refusal> {
     let Some(node_subset) = node_subset else {
         return Ok(());
     };
-    if node_subset.is_empty() {
-        return Err(Refusal::EmptyNodes);
-    }
-    if let Some(node) = node_subset
-        .iter()
-        .find(|name| !plan.nodes.contains_key(name))
-    {
-        return Err(Refusal::NotInPlan {
-            plan: plan.id,
-            node: node.clone(),
-        });
-    }
+    check_in_plan(plan, node_subset)?;
     if plan.status.is_final() {
         Ok(())
     } else {
