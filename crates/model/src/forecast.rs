@@ -48,6 +48,24 @@ pub struct Forecast {
     pub settings: SettingsForecast,
 }
 
+/// A host's warning for the preview of a plan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum HostCaution {
+    /// A data check is limited, or cannot run.
+    DataChecks(String),
+    /// An update replaces a file that other databases start from. The text names them.
+    SharedBinary(String),
+}
+
+impl HostCaution {
+    pub fn into_text(self) -> String {
+        let (Self::DataChecks(text) | Self::SharedBinary(text)) = self;
+        text
+    }
+}
+
 const POINTS_MODEL: &str = "timeseries";
 const CUTS_SAVE: &str = "a plan's stop can cut the database's save short";
 const UNWRAP: &str = "To avoid that, start the database without a wrapper process or a pipe";

@@ -7,6 +7,7 @@
 use std::ops::Range;
 
 use crate::base::text::quotes_log;
+use crate::forecast::HostCaution;
 use crate::plans::data_policy::REVIEW_PAUSE;
 use crate::plans::findings::FindingKind;
 use crate::plans::outlook::Outlook;
@@ -103,6 +104,14 @@ pub fn handover_warning(cautions: &[String]) -> Option<&String> {
     cautions
         .iter()
         .find(|it| it.contains(" is the database's primary: "))
+}
+
+/// The fallback for a daemon that sends its cautions as text.
+pub fn host_caution(text: String) -> HostCaution {
+    match text.starts_with("an upgrade also replaces") {
+        true => HostCaution::SharedBinary(text),
+        false => HostCaution::DataChecks(text),
+    }
 }
 
 /// Returns whether a host's `Remarks::problem` only advises a downgrade of other nodes.

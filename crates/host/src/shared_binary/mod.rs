@@ -18,11 +18,10 @@ use aegis_updates_host_os::storage::job_file::{self, JobDocument};
 use aegis_updates_host_os::storage::{files, json_file};
 use aegis_updates_host_os::system::boot_clock;
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::forecast::HostCaution;
 use aegis_updates_node::shared_binary::Sharer;
 use serde::{Deserialize, Serialize};
 
-/// Identifies `preview_warning`, which concerns only updates.
-pub const WARNING_START: &str = "an upgrade also replaces";
 /// A daemon whose report is older does not count as responding.
 const REPORT_AGE_MAX_MS: u64 = 15_000;
 
@@ -92,7 +91,7 @@ pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Serve
 
 /// Names the databases that a restart would upgrade without protection once a roll has replaced the
 /// file. A node under systemd is not among them, because its move takes effect at once.
-pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<String> {
+pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<HostCaution> {
     let name = |Server { pid, port, node }| match node {
         None => Some(format!("process {pid} on port {port}")),
         Some(node) => {
@@ -103,12 +102,28 @@ pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<String> 
         .into_iter()
         .filter_map(name)
         .collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "{WARNING_START} {}. If a database that still starts from that file then crashes, or is rebooted \
-             or restarted by hand, it gets the new release without data checks. This applies to {}",
-            shared.display(),
-            names.join(", ")
-        )
-    })
+    (!names.is_empty()).then(|| describe_sharers(shared, &names))
+}
+
+fn describe_sharers(shared: &Path, names: &[String]) -> HostCaution {
+    HostCaution::SharedBinary(format!(
+        "an upgrade also replaces {}. If a database that still starts from that file then crashes, or is rebooted \
+         or restarted by hand, it gets the new release without data checks. This applies to {}",
+        shared.display(),
+        names.join(", ")
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::released_text;
+
+    use super::*;
+
+    #[test]
+    fn released_leaders_recognize_the_warning() {
+        let caution = describe_sharers(Path::new("/opt/db"), &["a".to_owned()]);
+        let text = caution.clone().into_text();
+        assert_eq!(released_text::host_caution(text), caution);
+    }
 }

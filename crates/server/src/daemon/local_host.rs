@@ -37,7 +37,7 @@ use aegis_updates_host_release::trust::transport::MetadataSource;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::strip_escapes;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
-use aegis_updates_model::forecast::Forecast;
+use aegis_updates_model::forecast::{Forecast, HostCaution};
 use aegis_updates_model::plans::origins::{Origins, archive_digest};
 use aegis_updates_model::releases::repository::Repository;
 use aegis_updates_raft::pki::{self, Authority};
@@ -159,12 +159,13 @@ impl LocalHost for DaemonHost {
         })
     }
 
-    fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
+    fn data_cautions(&self) -> BoxFuture<'_, Vec<HostCaution>> {
         Box::pin(async move {
-            let mut warnings = match &self.data_preview {
+            let warnings = match &self.data_preview {
                 Some(data) => data.warnings().await,
                 None => Vec::new(),
             };
+            let mut warnings = Vec::from_iter(warnings.into_iter().map(HostCaution::DataChecks));
             let (install, neighbors) = (self.paths.install.clone(), self.neighbors.clone());
             let shared = move || shared_binary::preview_warning(install.shared()?, &neighbors());
             warnings.extend(files::run_blocking(shared).await);

@@ -4,18 +4,20 @@
 //! Each host reports whether it can fetch and install the release. It also reports its data
 //! cautions, which are warnings about the kinds of data loss that it cannot detect.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host::shared_binary::WARNING_START;
 use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::forecast::HostCaution;
 use aegis_updates_model::plans::spec::{Kind, Release, Spec};
+use aegis_updates_model::released_text;
+use aegis_updates_raft::network::PeerClient;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -37,12 +39,28 @@ pub(super) fn group_cautions<'a>(
             groups.entry(caution).or_default().push(name);
         }
     }
-    let line = |(caution, nodes): (String, Vec<&str>)| match caution.starts_with(WARNING_START) {
-        // It names the databases itself.
-        true => caution,
-        false => format!("on {}: {caution}", format_names(&nodes)),
-    };
+    let line =
+        |(caution, nodes): (String, Vec<&str>)| format!("on {}: {caution}", format_names(&nodes));
     groups.into_iter().map(line).collect()
+}
+
+/// Returns the lines for the hosts' cautions that concern a plan of this kind.
+fn describe_cautions(hosts: Vec<(&str, Vec<HostCaution>)>, kind: Kind) -> Vec<String> {
+    let mut shared_binaries = BTreeSet::new();
+    let mut others = Vec::new();
+    for (name, cautions) in hosts {
+        for caution in cautions {
+            match caution {
+                HostCaution::SharedBinary(text) => {
+                    shared_binaries.extend((kind == Kind::Update).then_some(text));
+                }
+                other => others.push((name, vec![other.into_text()])),
+            }
+        }
+    }
+    // Those name the databases themselves.
+    let lines = shared_binaries.into_iter();
+    lines.chain(group_cautions(others)).collect()
 }
 
 impl MemberService {
@@ -73,9 +91,15 @@ impl MemberService {
         sources
     }
 
-    pub async fn data_cautions(&self) -> Vec<String> {
+    pub async fn data_cautions(&self) -> Vec<HostCaution> {
         let cautions = timeout(CHECK_TIMEOUT, self.local_host.data_cautions()).await;
         cautions.unwrap_or_default()
+    }
+
+    /// Returns the cautions for a leader that runs an older version.
+    pub async fn caution_texts(&self) -> Vec<String> {
+        let cautions = self.data_cautions().await;
+        cautions.into_iter().map(HostCaution::into_text).collect()
     }
 
     /// Collects the data cautions from the plan's hosts. Returns one line per caution, with the
@@ -98,20 +122,16 @@ impl MemberService {
                 .is_none_or(|names| names.contains(&node.name))
         });
         let requests = nodes.map(async |node| {
-            let cautions: Vec<String> = if node.member == self.replica.me() {
+            let cautions = if node.member == self.replica.me() {
                 self.data_cautions().await
             } else {
-                client::request(&peers, node.member, wire::DATA_CAUTIONS, &(), CHECK_TIMEOUT)
+                timeout(CHECK_TIMEOUT, request_cautions(&peers, node.member))
                     .await
                     .unwrap_or_default()
             };
             (node.name.as_str(), cautions)
         });
-        let mut cautions = join_all(requests).await;
-        for (_, cautions) in &mut cautions {
-            cautions.retain(|it| spec.kind() == Kind::Update || !it.starts_with(WARNING_START));
-        }
-        group_cautions(cautions)
+        describe_cautions(join_all(requests).await, spec.kind())
     }
 
     /// Checks the release on every host. Hosts that do not respond are omitted.
@@ -149,12 +169,39 @@ impl MemberService {
     }
 }
 
+async fn request_cautions(peers: &PeerClient, member: MemberId) -> Vec<HostCaution> {
+    let typed = client::request(peers, member, wire::HOST_CAUTIONS, &(), CHECK_TIMEOUT);
+    if let Ok(cautions) = typed.await {
+        return cautions;
+    }
+    let texts = client::request(peers, member, wire::DATA_CAUTIONS, &(), CHECK_TIMEOUT);
+    let texts: Vec<String> = texts.await.unwrap_or_default();
+    texts.into_iter().map(released_text::host_caution).collect()
+}
+
 async fn request_check(
-    peers: &aegis_updates_raft::network::PeerClient,
+    peers: &PeerClient,
     member: MemberId,
     request: &HostCheckRequest,
 ) -> Option<HostCheck> {
     client::request(peers, member, wire::HOST_CHECK, request, CHECK_TIMEOUT)
         .await
         .ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_binary_is_listed_once_and_only_for_an_update() {
+        let cautions = vec![
+            HostCaution::DataChecks("slow".to_owned()),
+            HostCaution::SharedBinary("shared".to_owned()),
+        ];
+        let hosts = vec![("a", cautions.clone()), ("b", cautions)];
+        let lines = |kind| describe_cautions(hosts.clone(), kind);
+        assert_eq!(lines(Kind::Update), ["shared", "on a, b: slow"]);
+        assert_eq!(lines(Kind::Restart), ["on a, b: slow"]);
+    }
 }

@@ -35,7 +35,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use aegis_updates_model::fleet::view::Sample;
-use aegis_updates_model::forecast::Forecast;
+use aegis_updates_model::forecast::{Forecast, HostCaution};
 use aegis_updates_model::releases::repository::Repository;
 use aegis_updates_raft::pki;
 use aegis_updates_raft::view::Role;
@@ -69,7 +69,7 @@ pub trait LocalHost: Send + Sync + 'static {
     ) -> BoxFuture<'_, HostCheck>;
 
     /// Returns warnings about the kinds of data loss that this host's checks cannot detect.
-    fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
+    fn data_cautions(&self) -> BoxFuture<'_, Vec<HostCaution>> {
         Box::pin(ready(Vec::new()))
     }
 

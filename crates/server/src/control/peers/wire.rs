@@ -39,6 +39,8 @@ pub(crate) const PREVIEW: &str = "/peer/preview";
 pub(crate) const HOST_CHECK: &str = "/peer/look";
 /// Returns warnings about what the host's data checks cannot verify. Requires cluster version 2.
 pub(crate) const DATA_CAUTIONS: &str = "/peer/data-cautions";
+/// The same as `DATA_CAUTIONS`, with their types. Older daemons lack it.
+pub(crate) const HOST_CAUTIONS: &str = "/peer/host-cautions";
 /// Returns the known reasons for which the host would refuse a restart. Older daemons lack it.
 pub(crate) const FORECAST: &str = "/peer/forecast";
 /// Returns the addresses from which the receiver's host connects to the sender's database. Older
