@@ -12,6 +12,7 @@ use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use clap::Args;
 
+use super::node_name;
 use crate::output::wrap::{WIDTH, wrapped};
 
 #[derive(Debug, Clone, Default, Args)]
@@ -52,6 +53,7 @@ pub struct RollbackDataArgs {
         long,
         value_name = "NODE",
         value_delimiter = ',',
+        value_parser = node_name::validated,
         requires = "accept_loss"
     )]
     accept_loss_on: Option<Vec<NodeName>>,
