@@ -213,7 +213,7 @@ fn stage_with_findings(cluster: &mut TestCluster, numbers: &[u64]) {
             .unwrap();
         let (notes, pause) = (Vec::new(), true);
         cluster
-            .report(number, Report::Data { notes, pause })
+            .report(number, Report::data(notes, pause))
             .unwrap();
         cluster
             .report_result(number, IntentResult::Staged, false)
