@@ -210,7 +210,13 @@ impl SchemaValidator<'_> {
         // These types are also stored or sent to older members, which must not see the fields.
         let is_missing = |name: &&String| {
             !fields.contains_key(*name)
-                && !["restore_copy", "review", "snapshot_approvals"].contains(&name.as_str())
+                && ![
+                    "accept_loss_on",
+                    "restore_copy",
+                    "review",
+                    "snapshot_approvals",
+                ]
+                .contains(&name.as_str())
         };
         if let Some(missing) = properties.keys().find(is_missing) {
             return Err(format!("{location}: {missing} is missing"));

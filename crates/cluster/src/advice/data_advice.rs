@@ -142,8 +142,8 @@ fn restore_help(state: &State, view: &ClusterView, node: &Node) -> Vec<Help> {
         let names = join_models(models.iter().copied(), " and ");
         let mut when = format!("to restore {names} from copy {copy}, losing the later changes");
         if !failing.is_empty() {
-            when = format!(
-                "once the database is healthy on {}, {when}",
+            when += &format!(
+                ", once the database is healthy on {}",
                 format_names(&failing)
             );
         }

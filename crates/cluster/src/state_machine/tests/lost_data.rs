@@ -212,9 +212,7 @@ fn stage_with_findings(cluster: &mut TestCluster, numbers: &[u64]) {
             .report(number, Report::Preflight { rollback_target })
             .unwrap();
         let (notes, pause) = (Vec::new(), true);
-        cluster
-            .report(number, Report::data(notes, pause))
-            .unwrap();
+        cluster.report(number, Report::data(notes, pause)).unwrap();
         cluster
             .report_result(number, IntentResult::Staged, false)
             .unwrap();
