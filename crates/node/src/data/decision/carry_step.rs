@@ -67,7 +67,7 @@ pub enum CarryStep {
     DropExport,
     /// Record the time of the vault's files, which shows after a crash that the holder had secrets.
     RecordVault,
-    /// Only keep track of what the holder has.
+    /// Only record what the holder has.
     Watch,
 }
 
