@@ -40,7 +40,7 @@ use tokio::time::Instant;
 use super::Protector;
 use super::rehearsal::Observations;
 use super::runs::run_of;
-use super::secrets::memory_in;
+use super::secrets::{is_witnessed, memory_in};
 use super::site::Site;
 use super::state_file::StateGuard;
 use crate::helper::Job;
@@ -175,7 +175,7 @@ impl DataHost for Session<'_> {
         Ok(MemoryState {
             run,
             written_unix_ms: survey.vault_written_unix_ms,
-            emptied_unix_ms: survey.vault_emptied_unix_ms,
+            emptied_unix_ms: survey.vault_emptied_unix_ms.filter(is_witnessed),
         })
     }
 

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use aegis_updates_host_database::adapter::aegis::Credentials;
 use aegis_updates_host_database::adapter::aegis::count::RowCounter;
+use aegis_updates_host_database::adapter::aegis::import_progress::ImportProgress;
 use aegis_updates_host_database::adapter::aegis::vault::Secrets;
 use aegis_updates_host_database::adapter::{Adapter, Peer};
 use aegis_updates_model::data::carry::SETTINGS;
@@ -152,7 +153,7 @@ pub async fn secret_that_is_deleted_during_the_import_stays_deleted(node: &mut N
         curl.args(["-s", "-X", "DELETE", &url]).output().unwrap();
         false
     };
-    let mut written = BTreeSet::new();
+    let mut written = ImportProgress::default();
     let aegis = node.aegis();
     aegis
         .import_secrets(&secrets, &mut written, is_fenced)
@@ -160,6 +161,11 @@ pub async fn secret_that_is_deleted_during_the_import_stays_deleted(node: &mut N
         .unwrap();
     aegis
         .import_secrets(&secrets, &mut written, || false)
+        .await
+        .unwrap();
+    // A daemon that dies during a write has no record of it.
+    aegis
+        .import_secrets(&secrets, &mut ImportProgress::default(), || false)
         .await
         .unwrap();
     let held = BTreeSet::from_iter(aegis.list_secrets().await.unwrap());

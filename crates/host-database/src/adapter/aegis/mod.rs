@@ -8,6 +8,7 @@
 pub mod count;
 mod credentials;
 pub mod documents;
+pub mod import_progress;
 mod login;
 pub mod shield;
 #[cfg(test)]

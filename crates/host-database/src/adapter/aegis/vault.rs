@@ -1,7 +1,7 @@
 //! Reads and writes the secrets of an Aegis server. Up to 0.3.0, each start generates a new master
 //! key, which makes the stored secrets unreadable. No error here has a secret's name or value.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::Aegis;
 use super::count::{bad_response, encode_path_segment};
+use super::import_progress::ImportProgress;
 use super::transport::Endpoint;
 
 pub const VAULT_MODEL: &str = "vault";
@@ -172,12 +173,17 @@ impl Aegis {
     pub async fn import_secrets(
         &self,
         secrets: &Secrets,
-        seen: &mut BTreeSet<String>,
+        seen: &mut ImportProgress,
         is_fenced: impl Fn() -> bool,
     ) -> Result<Secrets, Unknown> {
         let status = self.vault_status().await?;
         if status.sealed {
             return Err(Unknown::sealed());
+        }
+        if !is_fenced() {
+            for name in self.find_deleted_secrets().await? {
+                seen.record(&name);
+            }
         }
         let mut has_only_ours = status.secret_count == 0;
         let mut replaced = Secrets::default();
@@ -198,7 +204,7 @@ impl Aegis {
                 replaced.0.insert(name.clone(), value.clone());
             }
             if !is_fenced() {
-                seen.insert(name.clone());
+                seen.record(name);
             } else if is_due {
                 fenced_writes.push(name.clone());
             }

@@ -21,13 +21,14 @@ pub mod stop_export;
 pub mod stop_unit;
 pub(crate) mod volatile;
 
-use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use aegis_updates_host_database::adapter::aegis::import_progress::ImportProgress;
 use aegis_updates_host_database::adapter::aegis::vault;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::storage::files::{self, run_blocking};
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::data::carry::{
@@ -41,10 +42,12 @@ pub(crate) use self::monitor::SecretsMonitor;
 use self::stop_unit::StopUnit;
 use super::launcher::Helper;
 use super::live_files::inspector;
-use super::runs::running_holder;
+use super::runs::{run_of, running_holder};
 use super::site::Site;
 use super::state::State;
 use super::state_file::{StateFile, StateGuard};
+
+const PROGRESS_FILE: &str = "imported";
 
 /// Owns the export's files, and the unit that writes one at a shutdown.
 pub struct Secrets {
@@ -54,14 +57,6 @@ pub struct Secrets {
     stop_unit: Option<StopUnit>,
     /// Why the last import failed, unless it was only interrupted.
     last_refusal: Mutex<Option<Unknown>>,
-    unfinished_import: tokio::sync::Mutex<UnfinishedImport>,
-}
-
-/// The secrets that a process has held during attempts that were interrupted.
-#[derive(Default)]
-struct UnfinishedImport {
-    process: Option<ProcessIdentity>,
-    seen: BTreeSet<String>,
 }
 
 impl Secrets {
@@ -75,7 +70,6 @@ impl Secrets {
             state_file,
             stop_unit,
             last_refusal: Mutex::default(),
-            unfinished_import: tokio::sync::Mutex::default(),
         }
     }
 
@@ -129,12 +123,8 @@ impl Secrets {
             let control = self.site.control();
             let fence = control.fence();
             let is_fenced = || fence.is_some() && control.fence() == fence;
-            let mut progress = self.unfinished_import.lock().await;
-            if progress.process != state.running() {
-                progress.process = state.running();
-                progress.seen.clear();
-            }
-            let import = aegis.import_secrets(&carried.secrets, &mut progress.seen, is_fenced);
+            let mut progress = self.import_progress(state).await;
+            let import = aegis.import_secrets(&carried.secrets, &mut progress, is_fenced);
             imported = match import.await {
                 Ok(replaced) if state.records.carry().is_from_stop() => {
                     keep_replaced(&self.site.helper, [&carried.replaced, &replaced]).await
@@ -162,7 +152,24 @@ impl Secrets {
         imported.map(|()| parts)
     }
 
+    /// Returns what earlier attempts have imported into the running process, under any daemon.
+    async fn import_progress(&self, state: &StateGuard<'_>) -> ImportProgress {
+        let Some(run) = state.running().and_then(run_of) else {
+            return ImportProgress::default();
+        };
+        let path = self.site.helper.directory.join(PROGRESS_FILE);
+        let opened = run_blocking(move || ImportProgress::open(&path, run)).await;
+        opened.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot record the progress of the import");
+            ImportProgress::default()
+        })
+    }
+
     pub(super) async fn delete_export(&self) -> Result<(), Unknown> {
+        let progress = self.site.helper.directory.join(PROGRESS_FILE);
+        if progress.exists() {
+            run_blocking(move || files::remove_durably(&progress)).await?;
+        }
         carried::remove(paths(&self.site.helper)).await
     }
 
@@ -267,6 +274,35 @@ pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryS
     Ok(MemoryState {
         run,
         written_unix_ms: vault::written_unix_ms(&inspect)?,
-        emptied_unix_ms: vault::emptied_unix_ms(&inspect)?,
+        emptied_unix_ms: vault::emptied_unix_ms(&inspect)?.filter(is_witnessed),
     })
+}
+
+/// Whether this daemon was running at that time. Before its start, any number of database processes
+/// may have come and gone, so a file from then does not show which one wrote it (R26).
+pub(super) fn is_witnessed(at_unix_ms: &u64) -> bool {
+    let own = ProcessIdentity::from_pid(std::process::id()).and_then(run_of);
+    own.is_some_and(|it| it.started_unix_ms <= *at_unix_ms)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::{self, File};
+    use std::time::{Duration, SystemTime};
+
+    use super::*;
+
+    #[test]
+    fn vault_that_was_emptied_before_the_daemon_started_is_no_evidence() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("vault")).unwrap();
+        let file = File::create(directory.path().join("vault/vault.dat")).unwrap();
+        file.set_len(42).unwrap();
+        let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+        for (emptied, is_evidence) in [(now - day, false), (now + day, true)] {
+            file.set_modified(emptied).unwrap();
+            let memory = memory_in(directory.path(), None).unwrap();
+            assert_eq!(memory.emptied_unix_ms.is_some(), is_evidence);
+        }
+    }
 }

@@ -111,7 +111,10 @@ impl<'a> SecretsMonitor<'a> {
     async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, Unknown> {
         let helper = &self.protector.site.helper;
         let plan = self.plan_activity();
-        let reads_vault = plan == PlanActivity::DrainsNode || self.holder.is_check_due();
+        // A crash before the first secret is recorded can go unreported.
+        let seems_empty = carry.holder().is_some_and(|it| !it.has_stored_secrets());
+        let reads_vault =
+            seems_empty || plan == PlanActivity::DrainsNode || self.holder.is_check_due();
         let written = reads_vault.then(|| self.vault_written(state)).flatten();
         Ok(CarryFacts {
             plan,

@@ -53,7 +53,8 @@ pub struct MemoryState {
     pub run: Option<Run>,
     /// When any process last changed its secrets. `None` if it had none afterwards.
     pub written_unix_ms: Option<u64>,
-    /// When a process stored a vault without secrets. `None` if the file has some, is missing or is torn.
+    /// When a process stored a vault without secrets. `None` if the file has some, is missing, is torn
+    /// or is older than the daemon.
     pub emptied_unix_ms: Option<u64>,
 }
 

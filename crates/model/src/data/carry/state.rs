@@ -87,6 +87,11 @@ impl Holder {
     pub const fn volatile(&self) -> &BTreeSet<String> {
         &self.volatile
     }
+
+    /// Whether the host has seen secrets in this process's files.
+    pub const fn has_stored_secrets(&self) -> bool {
+        self.written_unix_ms.is_some()
+    }
 }
 
 impl Carry {
