@@ -15,6 +15,9 @@ use serde::{Deserialize, Serialize};
 /// How long a balancer is remembered after its last poll. One that stalls or restarts is still
 /// awaited during this time.
 pub(crate) const POLL_TIMEOUT: Millis = Millis::seconds(60);
+/// How long after the last poll a host still expects a balancer. This outlasts a balancer's restart
+/// and any useful check interval.
+pub(crate) const ABSENCE_TIME: Millis = Millis::seconds(600);
 /// How long a new daemon listens before it assumes that it has seen every balancer.
 const DISCOVERY_TIME: Millis = Millis::seconds(5);
 /// Bounds the memory that clients of the port can use. Further balancers count as unnamed.
@@ -44,8 +47,8 @@ pub struct Balancers {
     nameless: BTreeMap<IpAddr, u64>,
     /// The clients of `/ready`: when each last asked, and whether that was a repetition.
     ready_clients: BTreeMap<IpAddr, (u64, bool)>,
-    /// Something has polled this daemon or an earlier one.
-    was_polled: bool,
+    /// The time of the last poll of any kind.
+    polled_ms: Option<u64>,
     /// A hook tells a balancer of each drain.
     has_hooks: bool,
 }
@@ -60,14 +63,15 @@ impl Balancers {
             nameless_check_ms: None,
             nameless: BTreeMap::new(),
             ready_clients: BTreeMap::new(),
-            was_polled: false,
+            polled_ms: None,
             has_hooks: false,
         }
     }
 
     /// Awaits the previous daemon's balancers as if each had polled when this daemon started.
     pub fn resume(&mut self, known: KnownBalancers) {
-        (self.expected, self.was_polled) = (known.named, true);
+        self.expected = known.named;
+        self.polled_ms = Some(self.started_ms);
         if known.has_unnamed {
             self.record_unnamed(self.started_ms);
         }
@@ -96,7 +100,7 @@ impl Balancers {
 
     /// Records that the balancer with this address and name has received a response.
     pub(crate) fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
-        self.was_polled = true;
+        self.polled_ms = self.polled_ms.max(Some(poll.since_ms));
         self.expected.remove(&balancer);
         self.named
             .retain(|_, last| is_recent(last.since_ms, poll.since_ms));
@@ -143,7 +147,8 @@ impl Balancers {
 
     /// Records a poll that proves nothing about where its sender routes clients.
     pub(crate) const fn record_unnamed(&mut self, now_ms: u64) {
-        (self.unnamed_ms, self.was_polled) = (Some(now_ms), true);
+        self.unnamed_ms = Some(now_ms);
+        self.polled_ms = Some(now_ms);
     }
 
     pub(crate) const fn record_hooks(&mut self) {
@@ -157,9 +162,12 @@ impl Balancers {
             || !self.ready_pollers(now_ms).is_empty()
     }
 
-    /// Whether nothing has ever asked this host for its readiness.
+    /// Whether nothing has asked this host for its readiness within `ABSENCE_TIME`.
     pub const fn are_absent(&self, now_ms: u64) -> bool {
-        !self.was_polled && now_ms.saturating_sub(self.started_ms) >= DISCOVERY_TIME.0
+        match self.polled_ms {
+            Some(at_ms) => now_ms.saturating_sub(at_ms) >= ABSENCE_TIME.0,
+            None => now_ms.saturating_sub(self.started_ms) >= DISCOVERY_TIME.0,
+        }
     }
 
     /// Returns the addresses of the balancers that use the agent check.
@@ -224,13 +232,16 @@ mod tests {
     }
 
     #[test]
-    fn one_poll_is_remembered_for_good() {
+    fn poll_is_remembered_for_ten_minutes() {
         let mut balancers = Balancers::new(0);
         assert!(!balancers.are_absent(1_000) && balancers.are_absent(5_000));
         balancers.record_unnamed(6_000);
         let mut restarted = Balancers::new(0);
         restarted.resume(balancers.known(u64::MAX));
-        assert!(!balancers.are_absent(u64::MAX) && !restarted.are_absent(u64::MAX));
+        assert!(!balancers.are_absent(605_000) && balancers.are_absent(606_000));
+        assert!(!restarted.are_absent(599_000) && restarted.are_absent(600_000));
+        poll(&mut balancers, "a", true, 700_000);
+        assert!(!balancers.are_absent(1_299_000));
     }
 
     #[test]

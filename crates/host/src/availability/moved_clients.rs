@@ -1,13 +1,53 @@
 //! Finds out whether a drain separates clients from their data.
 
+use std::time::Duration;
+
 use aegis_updates_host_database::adapter::Adapter;
+use tokio::time::timeout;
 
 use crate::availability::readiness::ReadinessSwitch;
+
+/// Leaves time to respond within the 3 seconds that a preview waits for a host.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a drain moves this node's clients to a node that does not share their data (R20).
 pub async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
     match adapter.as_aegis() {
         Ok(aegis) => readiness.is_followed() && aegis.has_unreplicated_data().await,
         Err(_) => false,
+    }
+}
+
+/// Like `strands_writes`, for a preview. A database that is too slow to count may have such data.
+pub async fn may_strand_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
+    let counted = timeout(PREVIEW_TIMEOUT, strands_writes(adapter, readiness));
+    counted.await.unwrap_or(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_host_database::adapter::aegis::Settings;
+    use aegis_updates_host_database::adapter::{Aegis, RejoinEvidence};
+
+    use super::*;
+    use crate::availability::readiness::State;
+
+    #[tokio::test(start_paused = true)]
+    async fn database_that_does_not_respond_gets_the_warning_if_a_balancer_follows() {
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let settings = Settings {
+            address: socket.local_addr().unwrap().to_string(),
+            node_id: "n1".to_owned(),
+            advertised: None,
+            timeout: Duration::from_secs(30),
+            ca_file: None,
+            tls_name: None,
+            rejoin_evidence: RejoinEvidence::Peers,
+        };
+        let adapter = Adapter::Aegis(Aegis::new(settings, None).unwrap());
+        let readiness = ReadinessSwitch::new(State::Ready, "");
+        assert!(!may_strand_writes(&adapter, &readiness).await);
+        readiness.record_drain_hooks();
+        assert!(may_strand_writes(&adapter, &readiness).await);
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::storage::files::{remove_durably, run_blocking};
 use aegis_updates_host_os::storage::json_file;
 use aegis_updates_host_os::system::boot_clock;
 use aegis_updates_model::base::duration::format_duration;
@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
-use crate::availability::balancers::{Balancers, KnownBalancers, POLL_TIMEOUT};
+use crate::availability::balancers::{ABSENCE_TIME, Balancers, KnownBalancers, POLL_TIMEOUT};
 
 /// Limits the time and the bytes that one poll may use.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -130,7 +130,7 @@ impl ReadinessSwitch {
     /// Loads the previous daemon's balancers from `path`, and returns the task that keeps the file
     /// current. Call it before the listeners serve. Blocking.
     pub fn remember_balancers(&self, path: PathBuf) -> impl Future<Output = ()> + use<> {
-        // The first poll creates the file.
+        // The file exists from the first poll until the balancers count as absent.
         let mut stored = json_file::read::<KnownBalancers>(&path).unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the known load balancers");
             // Any balancer may have been listed.
@@ -143,13 +143,23 @@ impl ReadinessSwitch {
         }
         let mut polls = self.balancers.subscribe();
         async move {
-            while polls.changed().await.is_ok() {
-                let known = polls.borrow().known(boot_clock::now_ms());
-                if stored.replace(known.clone()).as_ref() == Some(&known) {
+            loop {
+                let poll = tokio::time::timeout(ABSENCE_TIME.as_duration(), polls.changed());
+                let known = match poll.await {
+                    Ok(Ok(())) => Some(polls.borrow().known(boot_clock::now_ms())),
+                    Ok(Err(_)) => return,
+                    Err(_) => None,
+                };
+                if known.is_some() && known == stored {
                     continue;
                 }
+                stored.clone_from(&known);
                 let path = path.clone();
-                if let Err(error) = run_blocking(move || json_file::write(&path, &known)).await {
+                let store = move || match known {
+                    Some(known) => json_file::write(&path, &known),
+                    None => remove_durably(&path),
+                };
+                if let Err(error) = run_blocking(store).await {
                     tracing::warn!(%error, "failed to store the known load balancers");
                 }
             }
@@ -263,6 +273,19 @@ mod tests {
         assert_eq!(poll(address).await, "up 0%\n");
         assert!(switch.current().reason.contains("1.1.0"));
         server.abort();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn next_daemon_expects_no_balancer_that_has_stopped_polling() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("balancers.json");
+        let switch = ReadinessSwitch::new(State::Ready, "");
+        tokio::spawn(switch.remember_balancers(path.clone()));
+        switch.record_unnamed_poll();
+        for is_expected in [true, false] {
+            tokio::time::sleep(Duration::from_secs(400)).await;
+            assert_eq!(path.exists(), is_expected);
+        }
     }
 
     #[tokio::test]

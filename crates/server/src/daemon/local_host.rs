@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
-use aegis_updates_host::availability::moved_clients::strands_writes;
+use aegis_updates_host::availability::moved_clients::may_strand_writes;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::cluster_link::Piece;
 use aegis_updates_host::executor::peer_fetch::{OFFSET_PAST_END, serve_piece};
@@ -216,7 +216,7 @@ impl LocalHost for DaemonHost {
     fn strands_writes(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             match &self.catalog {
-                Some(catalog) => strands_writes(&catalog.adapter, &self.readiness).await,
+                Some(catalog) => may_strand_writes(&catalog.adapter, &self.readiness).await,
                 None => false,
             }
         })

@@ -25,6 +25,12 @@ async fn every_request_works_on_the_new_version() {
     send_every_request(NEW).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs aegis-server: cargo xtask test --real"]
+async fn only_a_metric_with_points_is_unreplicated_data() {
+    series::only_a_metric_with_points_is_unreplicated_data(&Node::start(NEW, &[]).await).await;
+}
+
 async fn send_every_request(version: &'static str) {
     let node = &mut Node::start(version, &[]).await;
     control::secrets_and_shield_are_carried(node).await;

@@ -14,6 +14,15 @@ async fn write(node: &Node, metric: &str, age_hours: u64) {
     node.post("timeseries/write", point).await;
 }
 
+/// `node` must be empty.
+pub async fn only_a_metric_with_points_is_unreplicated_data(node: &Node) {
+    let metric = json!({ "name": "idle", "description": "A meter", "unit": "kWh" });
+    node.post("timeseries/metrics", metric).await;
+    assert!(!node.aegis().has_unreplicated_data().await);
+    write(node, "unregistered", 0).await;
+    assert!(node.aegis().has_unreplicated_data().await);
+}
+
 pub async fn unregistered_metric_is_found_without_files(node: &Node) {
     write(node, "recent", 0).await;
     node.post("timeseries/query", json!({ "metric": "unused" }))

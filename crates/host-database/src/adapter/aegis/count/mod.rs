@@ -230,11 +230,12 @@ impl Aegis {
         };
         let mut models = self.models();
         // Every server has the built-in roles. The graph comes last, because its route returns all its records.
-        models.retain(|name, _| ![SQL.name, ROLES.name, GRAPH.name].contains(name));
+        models.retain(|name, _| ![SQL.name, ROLES.name, SERIES.name, GRAPH.name].contains(name));
         let counts = models.iter().map(|(name, it)| self.count_added(name, it));
         let (counts, vault) = tokio::join!(join_all(Vec::from_iter(counts)), self.vault_status());
         counts.into_iter().any(has_records)
             || vault.is_ok_and(|it| it.secret_count > 0)
+            || self.has_recent_points().await
             || has_records(self.count_listed(GRAPH, GRAPH.name).await)
     }
 

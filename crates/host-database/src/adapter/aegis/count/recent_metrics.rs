@@ -1,4 +1,4 @@
-//! Finds the unregistered metrics of a server without a data directory. No route lists them, but the
+//! Finds a server's unregistered metrics without its files. No route lists them, but the
 //! log of the last 1,000 operations names those that were written or queried.
 
 use std::collections::BTreeSet;

@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::data::fingerprint::Fingerprint;
 use aegis_updates_model::data::reading::{Count, Items, Reading};
 use aegis_updates_model::data::unknown::Unknown;
@@ -102,6 +103,22 @@ impl Aegis {
             reading.unread_files.insert(model(), [blocks].into());
         }
         Ok(Count::Approximate(items))
+    }
+
+    /// Whether a metric that can be named without the files has a point in the last 24 hours.
+    pub(super) async fn has_recent_points(&self) -> bool {
+        let (registered, recent) =
+            tokio::join!(self.registered_metrics(), self.find_recent_metrics());
+        for name in &registered.unwrap_or_default() | &recent.unwrap_or_default() {
+            if self
+                .span(&name, unix_ms())
+                .await
+                .is_ok_and(|it| it.count > 0)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Fingerprints the points of the window that ends at `until_unix_ms`.
