@@ -25,13 +25,27 @@ pub(super) fn finding<'a>(view: &'a ClusterView, node: &Node) -> Option<&'a Unre
     binaries.contains(&Some(found.binary)).then_some(found)
 }
 
+/// Whether the host has yet to find out if the node's running and installed binaries read its data.
+fn awaits_check(view: &ClusterView, node: &Node) -> bool {
+    let sample = view.fresh_sample(&node.name);
+    let examined = sample.and_then(|it| it.remarks.data.examined_binaries.as_ref());
+    let binaries = [node.database.digest, node.database.installed];
+    examined.is_some_and(|known| binaries.iter().flatten().any(|it| !known.contains(it)))
+}
+
 /// Puts a wait for each finding before all others, in place of the advice to accept the node's drift.
+/// That advice also waits for the host's first check.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
     let found = |node| unreadable_wait(state, view, node);
     let added: Vec<Wait> = state.nodes.values().filter_map(found).collect();
     for wait in waits.iter_mut().filter(|wait| wait.code == "drifted") {
+        let is_subject = |node: &&Node| wait.subject.as_deref() == Some(node.name.as_str());
+        let node = state.nodes.values().find(is_subject);
         if added.iter().any(|it| it.subject == wait.subject) {
             wait.help.clear();
+        } else if node.is_some_and(|it| awaits_check(view, it)) {
+            wait.help.clear();
+            wait.detail += "; its host is checking whether that binary reads the data";
         }
     }
     waits.splice(0..0, added);

@@ -297,15 +297,15 @@ impl Executor {
                 restart_ms: self
                     .protector
                     .as_ref()
-                    .and_then(|it| it.last_rehearsal.restart_ms()),
+                    .and_then(|it| it.forecasts().restart_ms()),
                 rollback_rehearsal_ms: self
                     .protector
                     .as_ref()
-                    .and_then(|it| it.last_rehearsal.rollback_rehearsal_ms()),
+                    .and_then(|it| it.forecasts().rollback_rehearsal_ms()),
                 rollback_restart_ms: self
                     .protector
                     .as_ref()
-                    .and_then(|it| it.last_rehearsal.rollback_restart_ms()),
+                    .and_then(|it| it.forecasts().rollback_restart_ms()),
                 skips_balancer_waits: self
                     .protector
                     .as_ref()

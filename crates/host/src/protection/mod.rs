@@ -70,7 +70,7 @@ use self::counting::GraphCount;
 pub(crate) use self::crashes::CrashMonitor;
 use self::fence::FenceControl;
 pub use self::fence::find_obstacle;
-use self::rehearsal::LastRehearsal;
+use self::rehearsal::{Forecasts, LastRehearsal};
 use self::replacement::ProbedBinaries;
 pub(crate) use self::replacement::ReplacementMonitor;
 use self::secrets::Secrets;
@@ -169,7 +169,9 @@ impl Protector {
                 let mut prepared =
                     prepared.map_err(|objection| session.explain(task, objection))?;
                 let deadlines = intent.map(|it| it.deadlines.clone()).unwrap_or_default();
-                let long_wait = session.record_forecast(task, &deadlines, &prepared.findings);
+                let long_wait = session
+                    .record_forecast(task, &deadlines, &prepared.findings)
+                    .await;
                 prepared.findings.extend(long_wait);
                 let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, task);
                 if prepared.is_checked {
@@ -192,8 +194,7 @@ impl Protector {
                 outcome
             }
             DataEffect::Protect(task) => {
-                let forecast = &self.last_rehearsal.rollback;
-                forecast.locked().begin_restart(Instant::now());
+                *self.last_rehearsal.restart_began.locked() = Some(Instant::now());
                 if session.state.restart_coverage.is_none() {
                     self.fence.begin_timing();
                 }
@@ -215,8 +216,7 @@ impl Protector {
                 session.adopt_first_administrator().await;
                 let has_started = session.state.records.has_started();
                 let findings = procedure::verify(&mut session).await?;
-                let forecast = &self.last_rehearsal.rollback;
-                forecast.locked().end_restart(Instant::now());
+                session.record_restart_time().await;
                 let is_vault_loss =
                     |it: &Finding| matches!(it, Finding::Lost(it) if it.model == VAULT_MODEL);
                 if findings.iter().any(is_vault_loss) {
@@ -254,9 +254,17 @@ impl Protector {
         Ok(outcome)
     }
 
+    pub fn forecasts(&self) -> Forecasts {
+        let state = self.state_file.published();
+        state.map(|it| it.forecasts).unwrap_or_default()
+    }
+
     pub fn status(&self) -> DataStatus {
+        // This is read first, so that the state has the result of that check.
+        let examined = self.probed_binaries.examined();
         let state = self.state_file.published();
         let mut status = state.map(|it| it.records.status()).unwrap_or_default();
+        status.examined_binaries = examined.filter(|_| self.site.adapter.surveys_files());
         status.pending_losses.extend(self.standby.pending_losses());
         status
     }

@@ -15,6 +15,7 @@ use aegis_updates_model::data::timing::{RestartTimes, VaultSize};
 use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_node::data::procedure::{self, Prepared};
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::live_files::inspector;
@@ -32,8 +33,8 @@ const TIMED_BYTES_MIN: u64 = 1 << 20;
 #[derive(Default)]
 pub struct LastRehearsal {
     result: Mutex<Option<String>>,
-    restart_ms: Mutex<Option<u64>>,
-    pub(super) rollback: Mutex<RollbackForecast>,
+    /// When the restart that follows it began.
+    pub(super) restart_began: Mutex<Option<Instant>>,
 }
 
 impl LastRehearsal {
@@ -41,18 +42,33 @@ impl LastRehearsal {
     pub fn result(&self) -> Option<String> {
         self.result.locked().clone()
     }
+}
+
+/// The expected times of this node's restart and rollback. They are part of the stored `State`,
+/// because a plan can wait days for its window, and a rollback can come later still.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Forecasts {
+    restart_ms: Option<u64>,
+    rollback: RollbackForecast,
+}
+
+impl Forecasts {
+    pub(super) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 
     /// Returns the forecast, if the rehearsal has timed a restart.
-    pub fn restart_ms(&self) -> Option<u64> {
-        *self.restart_ms.locked()
+    pub const fn restart_ms(&self) -> Option<u64> {
+        self.restart_ms
     }
 
     pub fn rollback_rehearsal_ms(&self) -> Option<u64> {
-        self.rollback.locked().rehearsal_ms()
+        self.rollback.rehearsal_ms()
     }
 
     pub fn rollback_restart_ms(&self) -> Option<u64> {
-        self.rollback.locked().restart_ms()
+        self.rollback.restart_ms()
     }
 }
 
@@ -108,7 +124,7 @@ impl Session<'_> {
             *last.result.locked() = text;
         };
         record("not run");
-        *last.restart_ms.locked() = None;
+        self.update_forecasts(|it| it.restart_ms = None).await;
         let began = Instant::now();
         let result = procedure::rehearse(self, task).await.and_then(|it| {
             self.check_trial_login(task, &it.findings)?;
@@ -167,8 +183,8 @@ impl Session<'_> {
 
     /// Records how long the restart and its rollback will take, if a trial has timed the restart.
     /// Returns a finding if that is long. `findings` are those of the rehearsal.
-    pub(super) fn record_forecast(
-        &self,
+    pub(super) async fn record_forecast(
+        &mut self,
         task: &DataTask,
         deadlines: &Deadlines,
         findings: &[Finding],
@@ -185,13 +201,34 @@ impl Session<'_> {
         let live_count = self.observations.count.unwrap_or_default();
         let restart = times.client_wait(live_count + self.observations.conversion, probing);
         let forecast_ms = restart.as_millis() as u64;
-        let mut rollback = self.protector.last_rehearsal.rollback.locked();
-        rollback.add_rehearsal(self.observations.rehearsal, restart, task.is_rollback);
-        rollback.add_findings(findings, &times);
-        drop(rollback);
         tracing::info!(forecast_ms, ?live_count, ?times, "timed the restart");
-        *self.protector.last_rehearsal.restart_ms.locked() = Some(forecast_ms);
+        let took = self.observations.rehearsal;
+        self.update_forecasts(|it| {
+            it.restart_ms = Some(forecast_ms);
+            it.rollback.add_rehearsal(took, restart, task.is_rollback);
+            it.rollback.add_findings(findings, &times);
+        })
+        .await;
         Finding::of_wait(forecast_ms).filter(|_| self.protector.fence.makes_clients_wait())
+    }
+
+    /// Records the real time of the restart that has just been verified.
+    pub(super) async fn record_restart_time(&mut self) {
+        let began = self.protector.last_rehearsal.restart_began.locked().take();
+        if let Some(took) = began.map(|it| it.elapsed()) {
+            self.update_forecasts(|it| it.rollback.add_restart(took))
+                .await;
+        }
+    }
+
+    /// Drops a change that cannot be stored, because an estimate must not fail a step.
+    async fn update_forecasts(&mut self, change: impl FnOnce(&mut Forecasts)) {
+        let earlier = self.state.forecasts;
+        change(&mut self.state.forecasts);
+        if let Err(why) = self.state.persist().await {
+            tracing::warn!(%why, "cannot store the forecast");
+            self.state.forecasts = earlier;
+        }
     }
 
     /// Fails if the target refuses the login that the import needs. `findings` are those of the rehearsal.
@@ -223,4 +260,31 @@ async fn sample_secret_sizes(aegis: &Aegis) -> Option<Vec<u64>> {
     let names: Vec<String> = names.into_iter().step_by(stride).collect();
     let values = aegis.read_each(&names).await.ok()?;
     Some(values.iter().flatten().map(|it| it.len() as u64).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protection::launcher::Helper;
+    use crate::protection::state::State;
+
+    #[tokio::test]
+    async fn forecasts_outlast_the_daemon() {
+        let directory = tempfile::tempdir().unwrap();
+        let helper = Helper {
+            directory: directory.path().to_owned(),
+            command: Vec::new(),
+            transient_unit: None,
+        };
+        let mut state = State::default();
+        state.forecasts.restart_ms = Some(9_000);
+        state
+            .forecasts
+            .rollback
+            .add_restart(Duration::from_secs(12));
+        state.save(&helper).await.unwrap();
+        let loaded = State::load(&helper).await.unwrap().forecasts;
+        assert_eq!(loaded.restart_ms(), Some(9_000));
+        assert_eq!(loaded.rollback_restart_ms(), Some(12_000));
+    }
 }

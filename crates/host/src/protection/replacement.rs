@@ -1,6 +1,7 @@
 //! Schedules the check of a binary that was installed outside a plan (R26). `data::procedure` decides
 //! what it reports.
 
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -20,6 +21,8 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(10);
 const TRIAL_INTERVAL: Duration = Duration::from_secs(600);
 /// The least time before a failed check is repeated. It doubles up to `TRIAL_INTERVAL`.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+/// Once the retries are this far apart, the advice stops waiting for the check.
+const GIVE_UP_INTERVAL: Duration = Duration::from_secs(8);
 /// The pause after a check is at least this many times as long as the check.
 const PAUSE_FACTOR: u32 = 20;
 const SUPERSEDED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -30,21 +33,34 @@ struct Binaries {
     installed: Digest,
 }
 
-/// The binaries of the last probe, if it found a healthy database.
 #[derive(Default)]
-pub struct ProbedBinaries(Mutex<Option<Binaries>>);
+pub struct ProbedBinaries {
+    /// The binaries of the last probe, if it found a healthy database.
+    last: Mutex<Option<Binaries>>,
+    /// The last ones whose first check has ended, or that need none.
+    examined: Mutex<BTreeSet<Digest>>,
+}
 
 impl ProbedBinaries {
     pub fn record(&self, database: &Database) {
         let running = database.digest.filter(|_| database.healthy);
-        *self.0.locked() = running.map(|running| Binaries {
+        *self.last.locked() = running.map(|running| Binaries {
             running,
             installed: database.installed.unwrap_or(running),
         });
     }
 
     fn get(&self) -> Option<Binaries> {
-        *self.0.locked()
+        *self.last.locked()
+    }
+
+    /// Returns `DataStatus::examined_binaries`.
+    pub(super) fn examined(&self) -> Option<BTreeSet<Digest>> {
+        self.get().map(|_| self.examined.locked().clone())
+    }
+
+    fn record_examined(&self, Binaries { running, installed }: Binaries) {
+        *self.examined.locked() = [running, installed].into();
     }
 }
 
@@ -95,17 +111,19 @@ impl<'a> ReplacementMonitor<'a> {
 
     /// Runs the check if it is due.
     pub async fn run_pass(&mut self) -> Result<(), Unknown> {
-        let Some(binaries) = self.binaries() else {
+        let probes = &self.protector.probed_binaries;
+        let Some((probed, binaries)) = probes.get().zip(self.binaries()) else {
             return Ok(());
         };
         if self.has_work() || !self.needs_check(binaries) {
+            probes.record_examined(probed);
             (self.next, self.retry_pause) = (None, RETRY_INTERVAL);
             return Ok(());
         }
         let began = Instant::now();
         if self
             .next
-            .is_some_and(|(last, due)| last == binaries && began < due)
+            .is_some_and(|(last, due)| last == probed && began < due)
         {
             return Ok(());
         }
@@ -130,7 +148,11 @@ impl<'a> ReplacementMonitor<'a> {
             Ok(()) => RETRY_INTERVAL,
         };
         let pause = pause.max(began.elapsed() * PAUSE_FACTOR);
-        self.next = Some((binaries, Instant::now() + pause));
+        self.next = Some((probed, Instant::now() + pause));
+        let may_pass = result.as_ref().is_err_and(Unknown::may_pass);
+        if !may_pass || pause >= GIVE_UP_INTERVAL {
+            probes.record_examined(probed);
+        }
         result
     }
 

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::data::timing::RestartTimes;
-use tokio::time::Instant;
+use serde::{Deserialize, Serialize};
 
-#[derive(Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub(super) struct RollbackForecast {
     rehearsal: Option<Duration>,
     /// The last restart's forecast, and then its real time, which includes the process manager's.
     restart: Option<Duration>,
-    restart_began: Option<Instant>,
     surplus: Duration,
 }
 
@@ -48,14 +48,8 @@ impl RollbackForecast {
         }
     }
 
-    pub(super) fn begin_restart(&mut self, now: Instant) {
-        self.restart_began = Some(now);
-    }
-
-    pub(super) fn end_restart(&mut self, now: Instant) {
-        if let Some(began) = self.restart_began.take() {
-            self.restart = Some(now - began);
-        }
+    pub(super) const fn add_restart(&mut self, took: Duration) {
+        self.restart = Some(took);
     }
 }
 
@@ -75,9 +69,7 @@ mod tests {
         forecast.add_findings(&[Finding::RollbackRestart { took_ms: 3_000 }], &times);
         assert_eq!(figures(&forecast), Some((23_000, 5_000)));
 
-        let began = Instant::now();
-        forecast.begin_restart(began);
-        forecast.end_restart(began + seconds(12));
+        forecast.add_restart(seconds(12));
         assert_eq!(figures(&forecast), Some((23_000, 15_000)));
 
         // A `restart` does not try the old binary.

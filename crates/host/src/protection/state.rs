@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::launcher::Helper;
+use super::rehearsal::Forecasts;
 use super::settings::Staged;
 use crate::helper::sandbox::Confinement;
 
@@ -41,6 +42,8 @@ pub struct State {
     /// Whether peers were last seen to replicate writes to this node.
     pub replicates: bool,
     pub(super) settings: Option<Staged>,
+    #[serde(skip_serializing_if = "Forecasts::is_empty")]
+    pub(super) forecasts: Forecasts,
 }
 
 /// How a node's writes are protected: the settings to start a listener with, and the baseline for

@@ -30,6 +30,9 @@ pub struct DataStatus {
     pub restorable: BTreeMap<String, CopyId>,
     /// The data that a binary which was installed outside a plan cannot read.
     pub unreadable: Option<UnreadableData>,
+    /// The binaries for which the host has finished looking for `unreadable` data. Null if it is not
+    /// looking, as while the database is down.
+    pub examined_binaries: Option<BTreeSet<Digest>>,
 }
 
 impl DataStatus {
@@ -37,6 +40,7 @@ impl DataStatus {
     pub fn is_clear(&self) -> bool {
         let clear = Self {
             restorable: self.restorable.clone(),
+            examined_binaries: self.examined_binaries.clone(),
             ..Self::default()
         };
         *self == clear

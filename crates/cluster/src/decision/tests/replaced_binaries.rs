@@ -65,6 +65,29 @@ fn drift_does_not_hide_a_start_from_the_shared_binary() {
     assert!(wait.help[0].command.ends_with("--allow-drift --nodes n2"));
 }
 
+#[test]
+fn node_accept_is_not_offered_until_the_host_has_examined_the_binary() {
+    for (examined, is_offered) in [
+        (None, true),
+        (Some(&["old"][..]), false),
+        (Some(&["old", "packaged"]), true),
+    ] {
+        let mut fixture = Fixture::with_nodes(3);
+        fixture.plan().status = Status::Cancelled;
+        replace(&mut fixture, 2, b"packaged");
+        let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+            panic!("the host should have a recent sample");
+        };
+        let digest = |name: &&str| Digest::of(name.as_bytes());
+        let data = &mut std::sync::Arc::make_mut(sample).remarks.data;
+        data.examined_binaries = examined.map(|names| names.iter().map(digest).collect());
+        let waits = explain(&fixture.state, &fixture.view);
+        let mut help = waits.iter().flat_map(|wait| &wait.help);
+        let offers = help.any(|it| it.command.contains("node accept"));
+        assert_eq!(offers, is_offered, "{examined:?}");
+    }
+}
+
 /// Puts `old` on n2 after a roll of `new`, with the host's report that it cannot read the documents.
 fn downgraded(running: &[u8]) -> Fixture {
     let mut fixture = Fixture::with_nodes(3);
