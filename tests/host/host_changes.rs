@@ -160,6 +160,25 @@ async fn last_good_binary_runs_after_external_install() {
     assert_eq!(host.running().await.digest, host.installed_digest());
 }
 
+/// A release is saved among the backups only after its soak.
+#[tokio::test]
+async fn downloaded_release_runs_if_it_is_replaced_in_its_soak() {
+    let host = TestHost::new(&Recipe::healthy("1.1.0"));
+    let release = host.start().await;
+    let artifacts = &host.settings.artifacts;
+    fs::create_dir(artifacts).unwrap();
+    let download = artifacts.join(release.digest.to_string());
+    fs::rename(&host.settings.install_path, download).unwrap();
+    write_allowlist(&host.settings.data_dir, &[release.digest]).unwrap();
+    host.build_release(&Recipe::healthy("1.0.0"), "database");
+    kill(release.identity.pid);
+    host.wait_status("the database has restarted", |status| {
+        status.database.is_some_and(|it| it != release.identity)
+    })
+    .await;
+    assert_eq!(host.running().await.digest, release.digest);
+}
+
 #[tokio::test]
 async fn stopped_database_restarts_if_daemon_does_not_return() {
     let mut host = TestHost::new(&Recipe::healthy("1.0.0"));

@@ -42,6 +42,18 @@ fn release_directory_is_readable_by_the_database_user() {
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
+fn supervisor_runs_a_replaced_binary_as_the_database_user() {
+    Host::boot().run(&format!(
+        r#"as_aegis "{UNMANAGED}"; form
+        aegis-updates --yes roll 1.1.0 --file /releases/1.1.0 --allow-downtime --soak 60s --drain-grace 0s --ready-settle 0s --detach
+        within 30 status_has soaking; pid=$(pgrep -x aegis-server)
+        install /releases/1.6.6 /opt/aegis/aegis-server; kill -KILL $pid; within 5 test ! -e /proc/$pid
+        within 10 serves 1.1.0"#
+    ));
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
 fn supervisor_holds_the_start_while_the_data_disk_is_missing() {
     let host = Host::boot();
     let mount = "mkdir -p /srv/disk; mount --bind /srv/disk /var/lib/aegis";

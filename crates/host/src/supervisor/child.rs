@@ -1,8 +1,10 @@
 //! The supervisor's handle on the database process, which it either spawned or found running and
 //! adopted.
 
+use std::fs::{File, Permissions};
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsRawFd as _, OwnedFd};
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -15,7 +17,7 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::{Error, io_context};
 use aegis_updates_host_os::storage::{files, guarded};
 use aegis_updates_host_os::system::session;
-use rustix::fs::Access;
+use rustix::fs::{Access, OFlags};
 use rustix::process::{Pid, Signal, WaitOptions, pidfd_send_signal, waitpid};
 use tokio::process::{Child, Command};
 use tokio::time::Instant;
@@ -27,6 +29,13 @@ use super::protocol::ProcessExit;
 /// half a second anyway.
 const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Opens a stored binary, and lets every user execute it. Blocking.
+fn open_for_all(path: &Path) -> io::Result<File> {
+    let file = guarded::open_to_modify(path, OFlags::RDONLY)?;
+    file.set_permissions(Permissions::from_mode(0o755))?;
+    Ok(file)
+}
 
 pub(crate) struct DatabaseProcess {
     pub identity: ProcessIdentity,
@@ -43,7 +52,13 @@ pub(crate) struct DatabaseProcess {
 
 impl DatabaseProcess {
     /// Spawns the database in its own session, with its output appended to `log`.
-    pub(crate) async fn start(program: &Path, launch: &Launch, log: &Path) -> Result<Self, Error> {
+    /// `is_private` is set for a program in the daemon's own directory.
+    pub(crate) async fn start(
+        program: &Path,
+        is_private: bool,
+        launch: &Launch,
+        log: &Path,
+    ) -> Result<Self, Error> {
         let error_context = |operation| io_context(operation, program);
         let path = log.to_owned();
         let log = files::run_blocking(move || log::open(&path)).await?;
@@ -54,8 +69,17 @@ impl DatabaseProcess {
             "enter the working directory",
             &launch.working_dir,
         ))?;
-        let mut command = Command::new(program);
+        // Another user cannot enter that directory, but can run an open file.
+        let is_other_user = launch.owner.as_ref().is_some_and(|it| it.user != 0);
+        let path = (is_private && is_other_user).then(|| program.to_owned());
+        let opened = files::run_blocking(move || path.map(|it| open_for_all(&it)).transpose());
+        let opened = opened.await.map_err(error_context("open"))?;
+        let mut command = match &opened {
+            Some(file) => Command::new(format!("/proc/self/fd/{}", file.as_raw_fd())),
+            None => Command::new(program),
+        };
         command
+            .arg0(program)
             .args(&launch.arguments)
             .env_clear()
             .envs(&launch.environment)

@@ -434,7 +434,9 @@ impl SupervisorLoop {
         if earlier != Some(program.digest) && !start_lock::is_locked(&self.settings.install()) {
             self.state_file.write(self.state.clone()).await;
         }
-        let database = DatabaseProcess::start(&program.path, &launch, &self.settings.log).await;
+        let is_private = program.fallback_reason.is_some() && self.settings.release_link.is_none();
+        let log = &self.settings.log;
+        let database = DatabaseProcess::start(&program.path, is_private, &launch, log).await;
         let database = database.inspect_err(|_| self.state.last_binary = earlier)?;
         let (digests, pid) = (Arc::clone(&self.digests), database.identity.pid);
         let running_digest = files::run_blocking(move || {

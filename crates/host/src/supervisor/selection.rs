@@ -71,12 +71,13 @@ pub(super) fn select(
     let Choice::Saved(digest) = choice else {
         bail!("{why}; install the correct binary. {ACCEPT_ADVICE}");
     };
-    let (path, name) = (settings.backup_path(&digest), digest.short());
-    if digests.hash_path(&path).ok() != Some(digest) {
+    let name = digest.short();
+    let is_intact = |path: &PathBuf| digests.hash_path(path).ok() == Some(digest);
+    let Some(path) = settings.stored_paths(&digest).into_iter().find(is_intact) else {
         bail!(
             "{why}; install the binary that last opened the data ({name}), because an older one can lose it. {ACCEPT_ADVICE}"
         );
-    }
+    };
     let reason = format!("{why}; running the last good binary ({name}) instead. {ACCEPT_ADVICE}");
     Ok(AllowedBinary {
         path,

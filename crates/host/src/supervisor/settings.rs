@@ -27,6 +27,9 @@ pub struct Settings {
     pub release_link: Option<PathBuf>,
     /// The directory of previous binaries, each named by its digest.
     pub backups: PathBuf,
+    /// The directory of downloaded binaries, which has a release before `backups` does.
+    #[serde(default)]
+    pub artifacts: PathBuf,
     /// The database's port, used to recognize a database that the supervisor did not start.
     pub port: Option<u16>,
     /// The arguments, without the program name.
@@ -75,6 +78,7 @@ impl Settings {
             working_dir: data_dir.clone(),
             log: data_dir.join("database.log"),
             backups: data_dir.join("backups"),
+            artifacts: data_dir.join("artifacts"),
             data_dir,
             install_path,
             release_link: None,
@@ -97,12 +101,12 @@ impl Settings {
         Install::new(self.install_path.clone(), self.release_link.clone())
     }
 
-    /// Returns the path at which the previous binary with this digest is stored.
-    pub fn backup_path(&self, digest: &Digest) -> PathBuf {
+    /// Returns the paths at which the binary with this digest may be stored.
+    pub fn stored_paths(&self, digest: &Digest) -> Vec<PathBuf> {
         let (install, name) = (self.install(), digest.to_string());
         match install.releases_dir() {
-            Some(releases) => install.program_of(&releases.join(name)),
-            None => self.backups.join(name),
+            Some(releases) => vec![install.program_of(&releases.join(name))],
+            None => vec![self.backups.join(&name), self.artifacts.join(&name)],
         }
     }
 

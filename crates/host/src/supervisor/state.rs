@@ -197,15 +197,16 @@ pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
 
 /// Finds a running database that the state file does not list.
 ///
-/// It must run the installed binary or a backup, and either have the configured arguments or listen
+/// It must run the installed binary or a stored one, and either have the configured arguments or listen
 /// on the configured port. Either is enough, because the configuration may have changed since the
 /// process started.
 fn find_unrecorded_database(settings: &Settings) -> io::Result<Option<ProcessIdentity>> {
     let installed = settings.install().executable_paths();
+    let stores = [&settings.backups, &settings.artifacts];
     let runs_database_binary = |pid: &u32| {
         let path = proc::executable_path(*pid);
         path.is_some_and(|path| {
-            installed.contains(&path) || path.parent() == Some(&settings.backups)
+            installed.contains(&path) || stores.iter().any(|it| path.parent() == Some(it))
         })
     };
     let running: Vec<u32> = proc::processes()?

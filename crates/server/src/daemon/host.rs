@@ -299,6 +299,7 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
     );
     Ok(supervisor::Settings {
         backups: dirs.backups,
+        artifacts: dirs.artifacts,
         port: port(config),
         environment,
         release_link: database.release_link.clone(),

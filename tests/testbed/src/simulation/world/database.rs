@@ -78,7 +78,9 @@ impl World {
         model.supervised = choice == Choice::Installed;
         match choice {
             Choice::Installed => self.start_database(id),
-            Choice::Saved(saved) if model.backups.contains(&saved) => {
+            Choice::Saved(saved)
+                if model.backups.contains(&saved) || model.staged.contains(&saved) =>
+            {
                 let version = |it: Digest| &self.config.catalog[&it].binary.version;
                 if let Some(newer) = last.map(version).filter(|it| is_below(version(saved), it)) {
                     let detail =
