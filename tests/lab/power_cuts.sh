@@ -80,8 +80,9 @@ recover() { # SCENARIO
     daemons start
     finish_plan || code=$?
     echo "the plan's exit code is $code"
-    # The plan may fail or ask for an operator, but it must not hang.
+    # The plan must not hang, and a requested rollback must complete. Any other may fail or ask for an operator.
     ((code != 124))
+    if [ "$1" = rollback ]; then ((code == 0)); fi
     # The deleted keys can be restored only at the cost of the newer ones. That must not cost a document.
     if [[ $1 == automatic-rollback && $code == 13 ]] && remedy=$(grep -m 1 -oP 'aegis-updates rollback \S+ --accept-loss keys(?= --accept-loss-on|$)' status.log); then
         type_command "$remedy"

@@ -329,7 +329,11 @@ pub(super) fn data_effect_done(
             context.ledger.holds_writes = protection.holds_writes;
             context.ledger.is_unverified = protection.comparison_due;
             // An isolated host also protects the data, outside any work.
-            if context.ledger.recovery.is_none() || context.ledger.step() == Some(Step::BackingUp) {
+            let is_planned = matches!(
+                context.ledger.step(),
+                Some(Step::BackingUp | Step::Restarting)
+            );
+            if context.ledger.recovery.is_none() || is_planned {
                 context.update_work(|work| work.protection = Some(protection));
             }
         }

@@ -17,9 +17,9 @@ use super::action::{DataCopy, Effect, LaunchConfig, Restore};
 use super::context::{Flow, StepContext};
 use super::input::{Failure, HealthProbe};
 use super::ledger::Work;
-use super::part::{RestartPart, SwapPart};
+use super::part::{Part, RestartPart, SwapPart};
 use super::permits::PermitStatus;
-use super::{drain, fallback, permits, probes, reports, revert, work};
+use super::{data_checks, drain, fallback, permits, probes, reports, revert, work};
 
 /// The timeout for the peer query between stop and start. It is short because it adds to the
 /// downtime. A peer that misses it provides no baseline.
@@ -143,6 +143,15 @@ pub(super) fn drive_restarting(
     let Some(target_digest) = goal.target_binary().map(|binary| binary.digest) else {
         return Flow::Wait;
     };
+    if must_stop_again(context, work, probe, target_digest) {
+        context.update_work(|work| {
+            work.part = Part::FIRST;
+            work.protection = None;
+            work.failed_attempts = 0;
+            work.failure = None;
+        });
+        return Flow::Continue;
+    }
     match RestartPart::from(work.part) {
         RestartPart::Stop => stop(context, work, probe, target_digest),
         // All peers are down too, so there is no baseline. Tell the leader that this node has
@@ -172,6 +181,29 @@ pub(super) fn drive_restarting(
     }
 }
 
+/// Whether another binary was started while the daemon was down between a rollback's stop and its start,
+/// such as the release in a shared file. That process may have taken writes, so the data checks repeat too.
+///
+/// Only a daemon that has run no effect yet goes back, or a manager that always starts another binary
+/// would cause endless stops.
+fn must_stop_again(
+    context: &StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    target: Digest,
+) -> bool {
+    let part = RestartPart::from(work.part);
+    let is_resumed = context.memory.changed_ms == context.memory.started_ms
+        && matches!(part, RestartPart::AskPeers | RestartPart::Start);
+    let runs_other = probe.database.digest.is_some_and(|it| it != target);
+    let acts_alone = !work.intent.hard_fork && work.intent.backup_to_restore.is_none();
+    is_resumed
+        && runs_other
+        && probe.database.installed == Some(target)
+        && work.is_rollback()
+        && acts_alone
+}
+
 /// Stops the old process. A failed stop is ignored if the database is down anyway.
 fn stop(
     context: &mut StepContext,
@@ -179,10 +211,17 @@ fn stop(
     probe: &HealthProbe,
     target_digest: Digest,
 ) -> Flow {
+    if work.protection.is_none()
+        && let Some(flow) = data_checks::retry_protection(context, work)
+    {
+        return flow;
+    }
     if let Some(failure) = &work.failure {
+        // Without a new decision, the target would start on files that the other binary has written.
+        let is_decided = work.protection.is_some() || work.intent.data_policy.is_none();
         return match context.fresh_probe() {
             None => Flow::Wait,
-            Some(probe) if probe.is_down() => context.next_part(),
+            Some(probe) if probe.is_down() && is_decided => context.next_part(),
             Some(_) => fail_restart(context, failure),
         };
     }
@@ -201,6 +240,10 @@ fn stop(
         return Flow::Wait;
     }
     if let Some(flow) = drain::revert_if_recovered(context, work) {
+        return flow;
+    }
+    // See `must_stop_again`.
+    if let Some(flow) = data_checks::protect_data(context, work) {
         return flow;
     }
     if let Some(process) = probe.process {

@@ -215,3 +215,24 @@ fn new_generation_waits_for_running_effect() {
     assert_eq!(harness.start_count, 0);
     harness.assert_clean();
 }
+
+/// After a power cut, an operator starts the release from a shared file before the daemon runs.
+#[test]
+fn rollback_stops_a_release_that_was_started_during_its_interruption() {
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    harness.hold("start");
+    harness.effects.clear();
+    harness.commit_intent(rollback(false));
+    harness.applied.intent.as_mut().unwrap().data_policy = Some(Default::default());
+    harness.run_until_effect("start");
+
+    harness.model.running = Some(new().digest);
+    harness.model.pid += 1;
+    harness.effects.clear();
+    harness.crash();
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
+    assert_eq!(harness.effects[..3], ["protect_data", "stop", "start"]);
+    harness.assert_clean();
+}
