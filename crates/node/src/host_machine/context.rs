@@ -155,6 +155,7 @@ impl StepContext<'_> {
                 work.part = SwapPart::VerifyFile.into();
             }
         }
+        exit_rollback::handle_daemon_start(self);
         // Restart the drain grace period. The previous daemon may have persisted `ready = false`
         // and crashed before any load balancer noticed.
         if !self.ledger.ready {

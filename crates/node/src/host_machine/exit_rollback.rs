@@ -4,7 +4,8 @@
 //! A process manager restarts a database faster than a probe notices the exit, and clients would fill
 //! the new process's memory again. The host therefore takes the start lock while the process still runs.
 //! It never stops that process (R1). If the rollback cannot proceed after the exit, the host starts the
-//! failed release again, as the manager would have.
+//! failed release again, as the manager would have. A daemon that exits releases the lock, and the next
+//! one takes it again.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
@@ -33,6 +34,8 @@ enum Stage {
     Locking,
     /// Ends when the target is installed, the attempts have failed, or another plan takes over.
     Locked { attempts: u32 },
+    /// The target was installed and did not start. Ends when the failed release is back, or cannot be.
+    Reinstalling,
     /// Starts the failed release again if it is down.
     Resuming,
     /// Ends when the start lock is released.
@@ -45,6 +48,14 @@ impl Ledger {
         self.rollback_at_exit
             .is_some_and(|it| matches!(it.stage, Stage::Locking | Stage::Locked { .. }))
     }
+
+    /// Whether a start lock serves only that rollback. The installed binary then matches the data, so
+    /// the lock may be released while no daemon runs.
+    pub fn locks_only_for_exit(&self) -> bool {
+        let work = self.work.as_ref();
+        let is_restarting = work.is_some_and(|it| it.past_commit_point && !it.is_answered());
+        self.rollback_at_exit.is_some() && !self.swapped && !is_restarting
+    }
 }
 
 impl Host {
@@ -56,11 +67,22 @@ impl Host {
     }
 }
 
+/// Takes the lock again, because the previous daemon may have released it.
+pub(super) fn handle_daemon_start(context: &mut StepContext) {
+    if context.ledger.rolls_back_at_exit() && context.ledger.locks_only_for_exit() {
+        enter(context, Stage::Locking);
+    }
+}
+
 /// Makes one transition. Returns `None` if the normal work should continue.
 pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let pending = context.ledger.rollback_at_exit?;
     let probe = context.memory.probe.clone()?;
     let installed = probe.database.installed?;
+    let is_retry_due = context.now.ms >= context.memory.restore_retry_at_ms;
+    if must_reinstall(context, &probe, pending) {
+        return is_retry_due.then(|| reinstall(context, &probe, pending.failed));
+    }
     if installed != pending.failed && pending.stage != Stage::Unlocking {
         // A file that an operator has overwritten keeps its mode, and so the lock.
         if context.ledger.external_binary == Some(installed) {
@@ -73,7 +95,6 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     if context.ledger.rolls_back_at_exit() && is_superseded(context) {
         return Some(enter(context, Stage::Resuming));
     }
-    let is_retry_due = context.now.ms >= context.memory.restore_retry_at_ms;
     let has_exited = probe.is_down() && !probe.manager.stopped_by_operator;
     match pending.stage {
         Stage::Locking => Some(set_lock(context, true)),
@@ -81,6 +102,11 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
             let is_idle = context.work().is_none_or(|work| work.is_answered());
             (has_exited && is_idle && is_retry_due)
                 .then(|| attempt(context, &probe, pending.target, attempts))
+        }
+        // The restore's start has released the lock, unless the files still need it.
+        Stage::Reinstalling => {
+            context.ledger.rollback_at_exit = None;
+            None
         }
         Stage::Resuming if has_exited => {
             data_checks::expect_unplanned_start(context);
@@ -90,6 +116,35 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
         Stage::Resuming => Some(enter(context, Stage::Unlocking)),
         Stage::Unlocking => is_retry_due.then(|| set_lock(context, false)),
     }
+}
+
+/// Whether the rollback has installed its target and failed to start it. The restore of a whole data
+/// directory is never undone, as in `fallback`.
+fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackAtExit) -> bool {
+    let ledger = &context.ledger;
+    let is_due = match pending.stage {
+        Stage::Locked { attempts } => {
+            attempts > 0 && ledger.recovery == Some(IsolatedRecovery::Restored)
+        }
+        Stage::Reinstalling => ledger.recovery.is_none(),
+        Stage::Locking | Stage::Resuming | Stage::Unlocking => false,
+    };
+    let is_unstarted =
+        ledger.swapped && probe.database.installed == Some(pending.target) && !probe.responds();
+    let is_idle = context.work().is_none_or(|work| work.is_answered());
+    is_due && is_unstarted && is_idle && ledger.data_copy.is_none()
+}
+
+fn reinstall(context: &mut StepContext, probe: &HealthProbe, failed: Digest) -> Flow {
+    enter(context, Stage::Reinstalling);
+    context.ledger.recovery = None;
+    restore::begin_restore(context, probe, Some(failed))
+}
+
+/// Whether the running restore brings the failed release back.
+pub(super) fn is_reinstalling(context: &StepContext) -> bool {
+    let pending = context.ledger.rollback_at_exit;
+    pending.is_some_and(|it| it.stage == Stage::Reinstalling)
 }
 
 /// Whether an operator has since given the node other work than a rollback, or has disarmed it.

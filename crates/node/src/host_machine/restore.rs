@@ -16,7 +16,9 @@ use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery};
 use super::part::{Part, RestorePart, UndoPart};
-use super::{data_checks, data_loss, fallback, isolation, probes, reports, revert, swap};
+use super::{
+    data_checks, data_loss, exit_rollback, fallback, isolation, probes, reports, revert, swap,
+};
 
 /// Starts a restore, unless there is no target, it is already installed, or it would discard
 /// client writes.
@@ -148,6 +150,11 @@ pub(super) fn handle_recovery_result(
         _ => None,
     };
     let is_protection = matches!(effect, Effect::Data(_));
+    let is_reinstalling = exit_rollback::is_reinstalling(context);
+    let binary = match is_reinstalling {
+        true => "the failed release",
+        false => "the last good binary",
+    };
     let memory = &mut *context.memory;
     let outcome = match (restoring, result) {
         (_, Ok(_)) if is_protection => return memory.is_restore_protected = true,
@@ -178,15 +185,12 @@ pub(super) fn handle_recovery_result(
             return;
         }
         (Some((_, digest)), Ok(_)) => {
-            format!(
-                "restored the last good binary ({}) and started it",
-                digest.short()
-            )
+            format!("restored {binary} ({}) and started it", digest.short())
         }
         (None, Ok(_)) => "started the installed binary".to_owned(),
         (Some(_), Err(failure)) => {
             format!(
-                "failed to restore the last good binary: {}: {}",
+                "failed to restore {binary}: {}: {}",
                 effect.name(),
                 failure.detail
             )
@@ -203,7 +207,9 @@ pub(super) fn handle_recovery_result(
     reports::report(
         context,
         Report::Noticed(
-            if restoring.is_some_and(|(_, digest)| fallback::binary(context) == Some(digest)) {
+            if is_reinstalling
+                || restoring.is_some_and(|(_, digest)| fallback::binary(context) == Some(digest))
+            {
                 Notice::ActedIsolated {
                     detail: format!("the rollback failed after the stop, so this host {outcome}"),
                 }

@@ -19,6 +19,8 @@ use aegis_updates_host::executor;
 use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_os::installation::start_lock;
+use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_release::binary::inspect::Inspector;
 use aegis_updates_host_release::binary::install::private_copy;
 use aegis_updates_host_release::trust::Keyring;
@@ -183,7 +185,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         adapter,
         link,
         readiness: readiness_switch,
-        ledger,
+        ledger: ledger.clone(),
         initial_ledger,
         standby: &standby,
     };
@@ -213,11 +215,28 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     if timeout(SHUTDOWN_TIMEOUT, servers_stopped).await.is_err() {
         tracing::warn!("timed out waiting for in-flight requests during shutdown");
     }
+    release_start_lock(&config, ledger).await;
     // Sending fails only if every task has already exited.
     let _ = stop_sender.send(true);
     control.replica.member().shutdown().await;
     background_tasks.shutdown().await;
     outcome
+}
+
+/// Lets the process manager restart a failed database whose rollback awaits its next exit. Without a
+/// daemon, the lock would keep that database down.
+async fn release_start_lock(config: &Config, ledger: ledger_file::LedgerFile) {
+    let node = config.node.name.clone();
+    let install = config.database.install();
+    let release = move || -> anyhow::Result<()> {
+        if ledger.load(&node)?.locks_only_for_exit() {
+            start_lock::unlock(&install)?;
+        }
+        Ok(())
+    };
+    if let Err(error) = run_blocking(release).await {
+        tracing::warn!(%error, "failed to release the start lock, so the database may be unable to restart");
+    }
 }
 
 /// Loads this host's identity. If it has none and a join token was given, joins the cluster first.

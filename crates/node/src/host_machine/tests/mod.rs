@@ -33,6 +33,7 @@ mod data_loss;
 
 mod drain;
 mod evidence;
+mod exit_rollback;
 
 mod random_faults;
 
