@@ -29,6 +29,22 @@ fn file_goes_back_unless_another_database_has_run_it() {
     );
 }
 
+/// When `b` is stopped, the shared file holds the release, and its wrapper has no mount yet.
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn looping_wrapper_does_not_restart_the_shared_file() {
+    Host::boot().run(
+        r#"printf '%s\n' '#!/bin/bash' 'while true; do echo $$ >> /var/tmp/starts.$1
+            /opt/aegis/aegis-server --port $2 --data-dir /var/lib/aegis/$1 --node-id $1; done' | install /dev/stdin /opt/aegis/run.sh
+        unit a Restart=always 'ExecStart=/opt/aegis/run.sh a 9090'
+        unit b Restart=always 'ExecStart=/opt/aegis/run.sh b 9091' ExecStop=/bin/true
+        within 20 serves healthy 9090; within 20 serves healthy 9091
+        aegis-updates --yes adopt --set-up > /dev/null
+        roll 1.1.0; serves 1.1.0 9090; serves 1.1.0 9091
+        for node in a b; do [ "$(grep -cx "$(head -1 starts.$node)" starts.$node)" = 1 ]; done"#,
+    );
+}
+
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn files_of_a_package_and_of_the_operator_are_kept() {

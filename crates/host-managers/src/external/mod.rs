@@ -11,6 +11,7 @@
 //! the start lock keeps the database down until it has exited and the manager can be told to stop.
 //! `stop_plan` makes that choice.
 
+mod paused_wrapper;
 mod query_time;
 mod relocation;
 mod settings;
@@ -192,8 +193,10 @@ impl ProcessManager for ExternalManager {
 
     fn is_stopping(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
-            let process = self.stop_record.process().await;
-            process.is_some_and(ProcessIdentity::is_running)
+            match self.stop_record.process().await.or(self.cached_process()) {
+                Some(process) => process.is_running() && self.stop_record.may_name(process).await,
+                None => false,
+            }
         })
     }
 

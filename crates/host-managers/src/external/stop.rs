@@ -38,7 +38,7 @@ impl ExternalManager {
         let Some(identity) = self.find().await? else {
             self.dependents.record(&*self.backend, None).await?;
             // The manager may be about to restart the database.
-            return if stays_down {
+            return if stays_down || self.has_paused_wrapper().await {
                 self.backend.stop().await
             } else if self.install.shared().is_some() || self.has_edit() {
                 self.restart_changed(&self.refresh_status().await?)
@@ -51,6 +51,8 @@ impl ExternalManager {
         let started = Instant::now();
         let status = self.refresh_status().await?;
         let wrapper = status.command_pid.and_then(ProcessIdentity::from_pid);
+        // The wrapper continues when this function ends, however it does.
+        let _paused = self.pause_wrapper(identity, &status, stays_down).await;
         let plan = self
             .request_stop(identity, stop_timeout, stays_down)
             .await?;
@@ -144,7 +146,7 @@ impl ExternalManager {
     }
 
     async fn earlier_request(&self, identity: ProcessIdentity) -> Result<Earlier, Error> {
-        if self.stop_record.process().await != Some(identity) {
+        if !self.stop_record.may_name(identity).await {
             return Ok(Earlier::None);
         }
         let is_repeatable = self.stop_record.unconfirmed().await == Some(StopKind::StayDown)
@@ -155,7 +157,12 @@ impl ExternalManager {
         })
     }
 
-    fn stop_facts(&self, status: &ServiceStatus, stays_down: bool, earlier: Earlier) -> StopFacts {
+    pub(super) fn stop_facts(
+        &self,
+        status: &ServiceStatus,
+        stays_down: bool,
+        earlier: Earlier,
+    ) -> StopFacts {
         StopFacts {
             stays_down,
             auto_restart: status.auto_restart,

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::{files, json_file};
 use aegis_updates_host_os::system::boot_clock;
 use serde::{Deserialize, Serialize};
@@ -59,6 +60,18 @@ impl StopRecord {
         Some(self.read().await?.process)
     }
 
+    /// Whether `process` may have been asked to stop. An unreadable record may name it, unless the file
+    /// is older than the process.
+    pub(super) async fn may_name(&self, process: ProcessIdentity) -> bool {
+        match self.try_read().await {
+            Ok(request) => request.is_some_and(|it| it.process == process),
+            Err(_) => {
+                let path = self.0.clone();
+                files::run_blocking(move || predates(&path, process) != Some(true)).await
+            }
+        }
+    }
+
     pub(super) async fn unconfirmed(&self) -> Option<StopKind> {
         self.read().await?.unconfirmed
     }
@@ -87,18 +100,30 @@ impl StopRecord {
         removed.await.map_err(Error::Io)
     }
 
+    /// An unreadable record has no deadline to wait for.
     pub(super) async fn remove_if_overdue(&self) -> Result<(), Error> {
-        match self.read().await {
-            Some(request) if request.deadline_ms <= boot_clock::now_ms() => self.remove().await,
-            _ => Ok(()),
+        match self.try_read().await {
+            Ok(Some(request)) if request.deadline_ms > boot_clock::now_ms() => Ok(()),
+            Ok(None) => Ok(()),
+            Ok(Some(_)) | Err(_) => self.remove().await,
         }
     }
 
     async fn read(&self) -> Option<Request> {
-        let path = self.0.clone();
-        let read = files::run_blocking(move || json_file::read(&path));
-        read.await.ok()?
+        self.try_read().await.ok()?
     }
+
+    async fn try_read(&self) -> Result<Option<Request>, files::Error> {
+        let path = self.0.clone();
+        files::run_blocking(move || json_file::read(&path)).await
+    }
+}
+
+/// Whether the file was last written before `process` started. Blocking.
+fn predates(path: &Path, process: ProcessIdentity) -> Option<bool> {
+    let file_age = path.metadata().ok()?.modified().ok()?.elapsed().ok()?;
+    let process_age_ms = boot_clock::now_ms().checked_sub(proc::start_ms(process.pid)?)?;
+    Some(file_age > Duration::from_millis(process_age_ms))
 }
 
 #[cfg(test)]

@@ -218,6 +218,32 @@ async fn stop_that_a_killed_daemon_may_not_have_sent_is_repeated() {
 }
 
 #[tokio::test]
+async fn unreadable_record_prevents_a_second_request() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
+    let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
+    manager.cache().identity = Some(process);
+    let write_empty = |modified| {
+        let record = std::fs::File::create(path.join("told-to-end.json")).unwrap();
+        record.set_modified(modified).unwrap();
+    };
+    // The service rejects a request that reaches it.
+    let request = || manager.request_stop(process, Duration::MAX, true);
+    write_empty(std::time::SystemTime::now());
+    request().await.unwrap();
+    assert!(manager.is_stopping().await);
+
+    // The executor has found the database healthy.
+    manager.forget_overdue_stop(true).await.unwrap();
+    request().await.unwrap_err();
+
+    write_empty(std::time::UNIX_EPOCH);
+    assert!(!manager.is_stopping().await);
+    request().await.unwrap_err();
+}
+
+#[tokio::test]
 async fn only_sigterm_is_repeated_before_the_timeout() {
     // The stop of a process that has exited is never confirmed, like that of a killed daemon.
     let mut child = Command::new("sleep").arg("60").spawn().unwrap();

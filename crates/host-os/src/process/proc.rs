@@ -88,6 +88,11 @@ pub fn parent(pid: u32) -> Option<u32> {
     (parent != 0).then_some(parent)
 }
 
+/// Whether a signal such as SIGSTOP has paused the process.
+pub fn is_paused(pid: u32) -> bool {
+    read_stat(pid).is_some_and(|stat| stat.state == 'T')
+}
+
 fn read_stat(pid: u32) -> Option<Stat> {
     let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
     // The kernel reports session -1 for a process that is being reaped.

@@ -85,6 +85,14 @@ pub(super) fn has_wrapper(unit: &str, pid: u32) -> bool {
     proc::parent(pid).is_some_and(|it| ownership::is_in_unit(it, unit)) || proc::writes_to_pipe(pid)
 }
 
+/// Returns the ancestors of process `pid` that belong to `unit`, parent first. Blocking.
+pub(crate) fn wrappers(unit: &str, pid: u32) -> Vec<ProcessIdentity> {
+    proc::ancestors(pid)
+        .take_while(|it| ownership::is_in_unit(*it, unit))
+        .filter_map(ProcessIdentity::from_pid)
+        .collect()
+}
+
 /// Returns why a plan's stop of `unit` could cut the save of process `pid` short. Blocking.
 pub(crate) fn save_risk(unit: &str, pid: u32, is_shared: bool) -> Option<SaveRisk> {
     if !has_wrapper(unit, pid) {
@@ -106,14 +114,21 @@ fn script_path(unit: &str) -> PathBuf {
     DropIn::Stop.path(unit).with_file_name(SCRIPT_NAME)
 }
 
-fn stop_command(script: &Path, process: ProcessIdentity, program: &Path) -> Option<String> {
+/// The script pauses `wrapper`. See `external::paused_wrapper`.
+fn stop_command(
+    script: &Path,
+    process: ProcessIdentity,
+    program: &Path,
+    wrapper: Option<ProcessIdentity>,
+) -> Option<String> {
+    let wrapper = wrapper.map_or(String::new(), |it| format!(" {}", it.pid));
     let quote = |path| Some(format!("\"{}\"", plain_path(path)?.replace('$', "$$")));
     let ProcessIdentity { pid, start_ticks } = process;
     let script = quote(script)?;
     let program = quote(program)?;
     // With the prefix +, the unit's variables would control a process of root.
     Some(format!(
-        "ExecStop=-/bin/sh {script} {pid} {start_ticks} {program}"
+        "ExecStop=-/bin/sh {script} {pid} {start_ticks} {program}{wrapper}"
     ))
 }
 
@@ -141,13 +156,17 @@ impl Systemd {
             lines.push("SuccessExitStatus=130 143".to_owned());
         }
         if guard == StopGuard::StopCommand
-            && let Some(pid) = self.query_status(install).await?.pid
+            && let status = self.query_status(install).await?
+            && let Some(pid) = status.pid
             && let Some(process) = ProcessIdentity::from_pid(pid)
         {
             let script = script_path(&self.unit);
             self.check_reloadable().await?;
             super::drop_in::write(&script, SCRIPT)?;
-            lines.extend(stop_command(&script, process, install.program()));
+            let starts_shared = status.program.is_some_and(|it| install.is_shared(&it));
+            let parent = wrappers(&self.unit, pid).first().copied();
+            let wrapper = parent.filter(|_| starts_shared);
+            lines.extend(stop_command(&script, process, install.program(), wrapper));
         }
         self.add(DropIn::Stop, &(lines.join("\n") + "\n")).await
     }

@@ -1,0 +1,69 @@
+//! Pauses a wrapper that the start lock cannot hold, from just before the database's signal until
+//! systemd stops the unit.
+//!
+//! A wrapper that has run since before its node's move lacks the unit's mount. It would restart the
+//! shared file, which is never locked and may already hold the release. systemd follows its signal with
+//! SIGCONT, so any stop of the unit ends the pause, also without a daemon.
+
+use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::storage::files::run_blocking;
+use rustix::process::Signal;
+
+use super::ExternalManager;
+use super::stop_plan::{Earlier, FollowUp, choose_stop};
+use crate::service::backend::{ServiceStatus, Wrapping};
+use crate::service::relocation::Relocation;
+use crate::service::systemd::stop_guard::wrappers;
+
+/// The database's ancestors in its unit, parent first. They continue when this is dropped.
+pub(super) struct PausedWrapper(Vec<ProcessIdentity>);
+
+impl PausedWrapper {
+    fn send<'a>(processes: impl Iterator<Item = &'a ProcessIdentity>, signal: Signal) {
+        for process in processes {
+            if let Err(error) = process.signal(signal) {
+                tracing::warn!(pid = process.pid, ?signal, %error, "failed to signal the wrapper");
+            }
+        }
+    }
+}
+
+impl Drop for PausedWrapper {
+    fn drop(&mut self) {
+        Self::send(self.0.iter(), Signal::CONT);
+    }
+}
+
+impl ExternalManager {
+    pub(super) async fn pause_wrapper(
+        &self,
+        database: ProcessIdentity,
+        status: &ServiceStatus,
+        stays_down: bool,
+    ) -> Option<PausedWrapper> {
+        if status.wrapping == Wrapping::None || !self.starts_shared(status) {
+            return None;
+        }
+        let Relocation::Systemd { unit } = self.backend.relocation()? else {
+            return None;
+        };
+        let paused = PausedWrapper(run_blocking(move || wrappers(&unit, database.pid)).await);
+        // The unit's own `ExecStop=` may need the wrapper, so the plan's script pauses it after that.
+        let plan = choose_stop(self.stop_facts(status, stays_down, Earlier::None));
+        if plan.follow_up == FollowUp::StopService {
+            // The outermost comes first, because `runuser` stops itself when it sees its child stop.
+            PausedWrapper::send(paused.0.iter().rev(), Signal::STOP);
+        }
+        Some(paused)
+    }
+
+    /// Whether a daemon that was killed has left the wrapper paused, so that only a stop ends it.
+    pub(super) async fn has_paused_wrapper(&self) -> bool {
+        if self.install.shared().is_none() {
+            return false;
+        }
+        let main = self.known_status().await.ok().and_then(|it| it.command_pid);
+        main.is_some_and(proc::is_paused)
+    }
+}
