@@ -180,7 +180,10 @@ async fn membership_change_that_loses_quorum_is_rejected() {
 }
 
 /// A joint-consensus change takes two log entries, and its initiator may stop between them.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+///
+/// The runtime has one thread. With more, Raft could commit the first entry while the test's thread
+/// is preempted inside its single poll, and that poll would then propose the second entry too.
+#[tokio::test]
 async fn leader_finishes_abandoned_joint_change() {
     let cluster = TestCluster::with_three_voters().await;
     let leader = cluster.leader();
