@@ -87,7 +87,7 @@ struct AegisCluster {
     new: (Release, String),
     written: AcknowledgedIds,
     /// The directory of the daemons' binary, if the test replaces that binary.
-    _install_dir: Option<tempfile::TempDir>,
+    install_dir: Option<tempfile::TempDir>,
 }
 
 /// Returns the path of this version's prebuilt server, if `TESTED_AEGIS` is set.
@@ -224,7 +224,7 @@ impl AegisCluster {
             nodes,
             new,
             written,
-            _install_dir: None,
+            install_dir: None,
         }
     }
 

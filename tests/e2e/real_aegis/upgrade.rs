@@ -13,33 +13,43 @@ use aegis_updates_testbed::timings::Timings;
 use tempfile::TempDir;
 
 use super::traffic::{ALL_MODELS, Model};
-use super::{AegisCluster, OLD};
+use super::{AegisCluster, NEW, OLD};
 use crate::data_loss::assert_output;
 use crate::two_builds::{Build, DatabasePids};
 
 impl AegisCluster {
-    /// Rolls the databases with the released daemons and these flags, then upgrades the daemons.
-    async fn upgraded_after_roll(flags: &[&str]) -> Self {
+    /// Starts a cluster of released daemons, and writes to it.
+    async fn with_released_daemons() -> Self {
         let install_dir = TempDir::new().unwrap();
         let mut tools = stage::tools(Timings::DEMO);
         tools.updater = Build::Released.install(install_dir.path());
         let mut aegis = AegisCluster::with_tools(tools, &[Model::Keys, Model::Documents]).await;
+        aegis.install_dir = Some(install_dir);
         write(&mut aegis, &[Model::Sql, Model::Keys], 1000).await;
+        aegis
+    }
+
+    /// Rolls the databases with the released daemons and these flags, then upgrades the daemons.
+    async fn upgraded_after_roll(flags: &[&str]) -> Self {
+        let mut aegis = Self::with_released_daemons().await;
         assert_output(&aegis.roll(flags).await, 0, &[]);
         aegis.assert_nothing_missing("after the roll").await;
+        aegis.upgrade_daemons(&["status", "--check"]).await;
+        aegis
+    }
 
-        let pids = DatabasePids::watch(&aegis.cluster);
+    /// Replaces one daemon after the other, each time waiting until the command `check` succeeds.
+    async fn upgrade_daemons(&mut self, check: &[&str]) {
+        let pids = DatabasePids::watch(&self.cluster);
         let are_found = async || pids.seen().iter().all(|pids| pids.len() == 1);
         wait_until(WAIT_TIMEOUT, "each host runs one database", are_found).await;
         let before_upgrade = pids.seen();
-        Build::Current.install(install_dir.path());
-        for name in aegis.cluster.names() {
-            aegis.cluster.restart_daemon(&name).await;
-            run_until_success(&aegis, &name, &["status", "--check"]).await;
+        Build::Current.install(self.install_dir.as_ref().unwrap().path());
+        for name in self.cluster.names() {
+            self.cluster.restart_daemon(&name).await;
+            run_until_success(self, &name, check).await;
         }
         assert_eq!(pids.seen(), before_upgrade, "a database was restarted");
-        aegis._install_dir = Some(install_dir);
-        aegis
     }
 
     async fn finalize(&self) {
@@ -89,6 +99,27 @@ async fn rollback_keeps_every_record_after_finalize() {
     upgraded.finalize().await;
     write(&mut upgraded, &ALL_MODELS, 2000).await;
     upgraded.assert_rollback_keeps_data().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn upgrade_in_mid_plan_then_finalize_roll_and_rollback() {
+    let mut aegis = AegisCluster::with_released_daemons().await;
+    let paused = aegis.roll(&["--canary", "1"]).await;
+    let paused = String::from_utf8_lossy(&paused.stdout) + String::from_utf8_lossy(&paused.stderr);
+    assert!(paused.contains("plan resume"), "{paused}");
+    aegis.upgrade_daemons(&["plan", "list"]).await;
+    let resumed = run_cli(&aegis.cluster, "n1", &["--yes", "plan", "resume"]).await;
+    assert_output(&resumed, 0, &[&format!("n1, n2, n3 on {NEW}")]);
+    aegis.assert_nothing_missing("after the first roll").await;
+
+    aegis.finalize().await;
+    write(&mut aegis, &ALL_MODELS, 2000).await;
+    aegis.assert_rollback_keeps_data().await;
+
+    assert_output(&aegis.roll(&[]).await, 0, &[&format!("on {NEW}")]);
+    write(&mut aegis, &ALL_MODELS, 3000).await;
+    aegis.assert_rollback_keeps_data().await;
 }
 
 // After `--back-up-data`, a rollback restores the whole directory. These tests therefore write
