@@ -234,7 +234,7 @@ pub(super) struct AppendTimes {
     /// The last entry that is neither a leader's blank entry nor the latest term's opening entry.
     #[serde(rename = "later")]
     last_regular: Option<AppendTime>,
-    /// The last opening entry, which the application proposes at the start of a term.
+    /// The first opening entry of the last term that has one. The application proposes it.
     opening: Option<AppendTime>,
     /// The blank entry of the latest term.
     #[serde(rename = "elected")]
@@ -266,6 +266,8 @@ impl AppendTimes {
                 self.previous_election = self.last_election.take();
                 &mut self.last_election
             }
+            // A retry reports nothing, and can be truncated although the first attempt commits.
+            PayloadRecord::Normal(payload) if payload.opening && self.is_term_opened() => &mut None,
             PayloadRecord::Normal(payload) if payload.opening => {
                 self.prepare_for_opening(record.log_id.index);
                 &mut self.opening
@@ -282,6 +284,12 @@ impl AppendTimes {
                 boottime_ms: now.boottime_ms,
             });
         }
+    }
+
+    /// Returns whether an opening entry follows the latest term's blank entry.
+    fn is_term_opened(&self) -> bool {
+        let entries = self.opening.as_ref().zip(self.last_election.as_ref());
+        entries.is_some_and(|(opening, election)| opening.index > election.index)
     }
 
     /// Keeps `idle_since` from returning to a time before an outage that has been reported.
@@ -439,6 +447,14 @@ mod tests {
     fn truncated_entry_does_not_repeat_a_reported_outage() {
         let times = after_outage(15);
         assert_eq!(times.idle_since(Some(11)).unwrap().boottime_ms, 1_000);
+        assert_eq!(times.idle_since(Some(12)).unwrap().boottime_ms, 20_000);
+    }
+
+    #[test]
+    fn truncated_retry_of_an_opening_does_not_repeat_a_reported_outage() {
+        let mut times = after_outage(10);
+        record(&mut times, 13, opening(), 22_000);
+        times.forget_after(Some(12));
         assert_eq!(times.idle_since(Some(12)).unwrap().boottime_ms, 20_000);
     }
 
