@@ -265,8 +265,8 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
             }
             outcome => outcome,
         };
-        // The rollback of an active plan omits nodes that were skipped, and those that started the
-        // release outside the plan. A second request, after the plan has ended, includes them.
+        // The rollback of an active plan omits nodes that were skipped and, below cluster version 7, those
+        // that started the release outside the plan. A second request, after the plan has ended, includes them.
         if matches!(outcome, Ok(Exit::PlanFailed | Exit::Reached)) {
             let (marked_down, others) = remaining_nodes(session, id).await;
             if was_active && !retried && !others.is_empty() {

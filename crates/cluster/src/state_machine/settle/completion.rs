@@ -12,7 +12,7 @@ use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
 use aegis_updates_model::plans::spec::Kind;
 
-use super::awaits_retry_on_new_binary;
+use super::{awaits_retry_on_new_binary, has_drifted};
 use crate::state_machine::apply::Context;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
@@ -125,6 +125,7 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
         stays_on_new
             || (failed && !plan.rolls_back(name))
             || awaits_retry_on_new_binary(state, plan, name, node)
+            || has_drifted(state, plan, name, node)
     };
     let is_left_on_new = plan.nodes.iter().filter(is_left_on_new);
     let nodes_on_new_release: Vec<String> =

@@ -37,6 +37,9 @@ use super::{
     statements,
 };
 
+/// Stored in the plan and the journal, so its wording cannot change.
+const DRIFT_DETAIL: &str = "it started the release outside the plan";
+
 /// One rule. It receives a copy of the plan that includes the changes of the earlier rules.
 type Rule<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Refusal>;
 
@@ -61,6 +64,7 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         &|state, context, plan| fail_diverged_nodes(state, context, plan, host),
         &|state, context, plan| handle_node_failures(state, context, plan, host),
         &roll_back_interrupted_hard_fork,
+        &roll_back_drifted_nodes,
         &roll_back_retried_nodes,
         &mark_untouched_rolled_back,
         &pause_after_canaries,
@@ -317,6 +321,45 @@ fn roll_back_interrupted_hard_fork(
     begin_automatic_rollback(state, context, plan.id, cause, why)
 }
 
+/// Includes in the rollback any node that started the release without a permit, as after a reboot.
+///
+/// If the release changes the data format, only an operator's rollback includes it, because the node
+/// has no copy of its earlier data.
+fn roll_back_drifted_nodes(
+    state: &mut State,
+    context: &mut Context<'_>,
+    plan: &Plan,
+) -> Result<(), Refusal> {
+    let changes_format = plan.backs_up_data() || plan.is_irreversible();
+    if plan.status != Status::RollingBack || (changes_format && !plan.is_manual_rollback) {
+        return Ok(());
+    }
+    for (name, node) in plan.nodes.iter() {
+        let is_skipped = matches!(node.status, progress::Status::Skipped { .. });
+        if is_skipped || !plan.rolls_back(name) || !has_drifted(state, plan, name, node) {
+            continue;
+        }
+        if let Some(node) = state.plan_mut(plan.id)?.nodes.get_mut(name) {
+            (node.permitted, node.has_served) = (true, true);
+        }
+        if is_waiting(node) {
+            transition_node(state, context, plan.id, name, |status| {
+                status.fail(Class::ManualRollbackRequested, DRIFT_DETAIL.to_owned())
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the node has moved to the plan's binary without a permit. Always false before
+/// cluster version 7.
+fn has_drifted(state: &State, plan: &Plan, name: &NodeName, node: &Progress) -> bool {
+    state.head.version >= Cluster::SEVENTH
+        && !node.permitted
+        && node.rollback_target.is_some()
+        && is_on_new_binary(state, plan, name, node)
+}
+
 /// Includes in the rollback any node that was waiting for a retry, but runs the new binary from its
 /// first attempt.
 ///
@@ -355,14 +398,22 @@ fn awaits_retry_on_new_binary(
     name: &NodeName,
     node: &Progress,
 ) -> bool {
-    let is_waiting = matches!(
+    is_waiting(node) && node.permitted && is_on_new_binary(state, plan, name, node)
+}
+
+const fn is_waiting(node: &Progress) -> bool {
+    matches!(
         node.status,
         progress::Status::Pending | progress::Status::Staging | progress::Status::Staged
-    );
+    )
+}
+
+/// Returns whether the node runs, or would next start, the plan's binary instead of its previous one.
+fn is_on_new_binary(state: &State, plan: &Plan, name: &NodeName, node: &Progress) -> bool {
     let current_digest = current_digest(state, name);
     let new_digest = plan.target_of(name).map(|target| target.digest);
     let old_digest = node.rollback_target.as_ref().map(|target| target.digest);
-    is_waiting && node.permitted && current_digest == new_digest && new_digest != old_digest
+    current_digest == new_digest && new_digest != old_digest
 }
 
 /// Marks failed nodes that are still on their old binary as rolled back, which avoids an

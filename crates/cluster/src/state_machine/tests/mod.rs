@@ -10,6 +10,7 @@ mod canary;
 mod data_loss;
 mod distribution;
 mod drain;
+mod drifted_nodes;
 mod edits;
 mod hard_fork;
 mod holds;
