@@ -34,9 +34,11 @@ pub(crate) use self::identity::{CertIdentity, keys_match, parse_identity};
 /// Ten years. A cluster outlives the team that created it, so rotating the CA should be a
 /// deliberate step that no expiry date forces.
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// Certificates are backdated by this much to tolerate clock skew between hosts. A day covers an
-/// issuer whose hardware clock was set to local time, in any zone, and is corrected later.
+/// Certificates are backdated by at least this much, to tolerate clock skew between hosts.
 const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(86_400);
+/// A new CA is valid from 1 January 2025, so that its certificates remain valid after a fast clock
+/// is corrected.
+const AUTHORITY_START: Duration = Duration::from_secs(1_735_689_600);
 /// The time that an operator has to replace an expired CA. See `Authority::reissue`.
 const GRACE_PERIOD: Duration = Duration::from_secs(7 * 86_400);
 
@@ -88,7 +90,8 @@ impl Authority {
         // A path length of 0: the CA may sign member certificates, but no intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
+        let since = SystemTime::UNIX_EPOCH + AUTHORITY_START;
+        params.not_before = since.min(now - CLOCK_SKEW_ALLOWANCE).into();
         params.not_after = (now + AUTHORITY_LIFETIME).into();
         let certificate = params
             .self_signed(&key)

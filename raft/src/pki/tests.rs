@@ -133,10 +133,10 @@ fn a_certificate_is_valid_as_long_as_its_ca() {
     let ca = &authority.certificate_pem;
     assert_eq!(validity(&pem).unwrap(), validity(ca).unwrap());
     assert!(is_signed_by(&pem, ca, fixed_time()));
-    // The CA is backdated by a day, which exceeds the offset of every time zone.
-    let corrected = fixed_time() - Duration::from_secs(14 * 3_600);
+    // The clock was a year fast when the CA was created.
+    let corrected = fixed_time() - Duration::from_secs(365 * 86_400);
     assert!(is_signed_by(&pem, ca, corrected));
-    let before = fixed_time() - Duration::from_secs(25 * 3_600);
+    let before = SystemTime::UNIX_EPOCH;
     assert_eq!(
         (is_valid_at(ca, before), is_valid_at(ca, later)),
         (false, true)

@@ -132,7 +132,7 @@ fn join_with_a_wrong_clock_names_the_clock() {
         "unit aegis Restart=always \"ExecStart=/opt/aegis/aegis-server $ARGS --host 0.0.0.0 --peers 10.91.0.1:9090\"
         within 20 serves 1.0.0; aegis-updates adopt > /dev/null 2>&1; umask 077; echo {} > join.token
         library=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1)
-        LD_PRELOAD=$library FAKETIME=-3d FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 NO_FAKE_STAT=1 \
+        LD_PRELOAD=$library FAKETIME=-20y FAKETIME_DONT_FAKE_MONOTONIC=1 FAKETIME_DISABLE_SHM=1 NO_FAKE_STAT=1 \
             aegis-updates cluster join --join-token-file join.token 2>&1 | grep timedatectl
         aegis-updates cluster join --join-token-file join.token",
         token.trim()

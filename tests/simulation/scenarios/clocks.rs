@@ -44,14 +44,18 @@ fn ahead_ms(world: &World) -> i64 {
 }
 
 #[test]
-fn wall_time_follows_corrected_clocks_but_not_below_the_jump() {
-    for (jump_ms, corrected_ms) in [(3_600_000, 0), (TEN_YEARS_MS, -3_600_000)] {
+fn wall_time_follows_corrected_clocks_but_not_reset_ones() {
+    for (jump_ms, corrected_ms, final_ms) in [
+        (3_600_000, 0, 0),
+        (TEN_YEARS_MS, -3_600_000, -3_600_000),
+        (3_600_000, -TEN_YEARS_MS, 0),
+    ] {
         let mut config = fixed_config(3);
         // Selects the newest cluster version.
         config.checks_data = true;
         let mut world = form_cluster(1, config);
         run_until_step(&mut world, Step::Restarting);
-        for (offset_ms, expected_ms) in [(jump_ms, jump_ms), (corrected_ms, 0)] {
+        for (offset_ms, expected_ms) in [(jump_ms, jump_ms), (corrected_ms, final_ms)] {
             let now = world.now;
             for member in &mut world.members {
                 member.set_clock(now, offset_ms);

@@ -124,7 +124,7 @@ const LATE_PROMOTION: &[Detector] = &[single_run(
 )];
 const CORRECTED_CLOCK: &[Detector] = &[single_run(
     "simulation",
-    "scenarios::clocks::wall_time_follows_corrected_clocks_but_not_below_the_jump",
+    "scenarios::clocks::wall_time_follows_corrected_clocks_but_not_reset_ones",
     &[],
 )];
 const FAILING_STATEMENTS: &[Detector] = &[single_run(

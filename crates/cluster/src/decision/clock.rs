@@ -1,6 +1,6 @@
 //! Keeps update windows closed while the voters' clocks do not confirm the cluster's wall time.
 //!
-//! The wall time goes back only to undo a recorded jump. Otherwise it stands still until the hosts
+//! If the wall time cannot go back (see `wall_clock`), it stands still until the hosts
 //! catch up, possibly inside a window. Only the leader can detect that, because clock readings are
 //! not replicated. A wall time that is behind needs no check: each entry advances it before its
 //! command tests the window.

@@ -175,8 +175,9 @@ say!("{node} is labelled {}", labels.join(", "))
     /// The wall time went back to undo a forward jump. From cluster version 5.
     ClockCorrected { from_wall_ms: u64, to_wall_ms: u64 }
         about () => say!(
-            "the cluster's clock was set back by {} to undo a forward jump; whatever had expired stays expired",
-            format_duration(from_wall_ms.saturating_sub(*to_wall_ms))
+            "the cluster's clock was set {} by {} to follow its hosts; whatever had expired stays expired",
+            if to_wall_ms > from_wall_ms { "forward" } else { "back" },
+            format_duration(from_wall_ms.abs_diff(*to_wall_ms))
         );
     /// An operator temporarily stopped all rolls.
     RollsHeld { reason: String, until_wall_ms: u64 }

@@ -2,7 +2,9 @@
 //!
 //! A jump cannot be rejected when it happens, because it looks like a cluster that was switched off
 //! for that long. From cluster version 5 it is recorded instead, and the wall time can go back by at
-//! most its length. See `docs/internals/cluster-state.md`.
+//! most its length. From version 7 it also goes back further, as in a cluster that was formed with
+//! fast clocks. That setback is recorded too, because the hosts' clocks may be the wrong ones. See
+//! `docs/internals/cluster-state.md`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -23,6 +25,8 @@ use crate::journal::fact::Fact;
 const JUMPS_MAX: usize = 8;
 /// A jump is accepted as real once it has lasted this long, and longer than its own length.
 const JUMP_ACCEPTED_AFTER: Millis = Millis::seconds(7 * 86_400);
+/// 1 January 2025. A clock that is earlier has been reset, and causes no setback.
+const EARLIEST_PLAUSIBLE_MS: u64 = 1_735_689_600_000;
 
 /// The wall time's jumps and corrections. Empty below cluster version 5.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -34,6 +38,17 @@ pub struct ClockHistory {
     /// The expiry times of release metadata that had passed before a correction. They are signed, so
     /// a correction cannot move them.
     pub expired_metadata: BTreeSet<u64>,
+    /// Needs cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    setback: Option<Setback>,
+}
+
+/// How far the wall time has gone back beyond the recorded jumps. The next forward jumps undo that.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Setback {
+    length_ms: u64,
+    /// The leaders' monotonic time since the newest step back.
+    age_ms: u64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +69,10 @@ impl ClockHistory {
         self.jumps.retain_mut(|jump| {
             jump.age_ms = jump.age_ms.saturating_add(elapsed_ms);
             jump.age_ms <= jump.length_ms.max(JUMP_ACCEPTED_AFTER.0)
+        });
+        self.setback.take_if(|setback| {
+            setback.age_ms = setback.age_ms.saturating_add(elapsed_ms);
+            setback.age_ms > JUMP_ACCEPTED_AFTER.0 || setback.length_ms == 0
         });
         if ahead_ms > CLOCK_SKEW_MAX.0 {
             self.jumps.push(Jump {
@@ -98,12 +117,12 @@ impl Jump {
 
 /// Returns the timestamp for a new entry, or `None` without `readings` from a majority of the voters.
 ///
-/// It is the latest time that a majority has reached. While a jump can be undone, going back takes
+/// It is the latest time that a majority has reached. Going back takes
 /// a majority too. Otherwise one slow clock would suffice while another voter is unreachable.
 pub fn stamp_ms(state: &State, mut readings: Vec<u64>) -> Option<u64> {
     let voters = state.head.membership.voters.len();
     let reached_ms = reached_by_majority(readings.iter().copied(), voters)?;
-    if state.head.clock_history.jumps.is_empty() {
+    if state.head.version < Cluster::SEVENTH && state.head.clock_history.jumps.is_empty() {
         return Some(reached_ms);
     }
     readings.sort_unstable();
@@ -116,7 +135,11 @@ pub fn stamp_ms(state: &State, mut readings: Vec<u64>) -> Option<u64> {
 pub fn is_correction(state: &State, stamp_ms: u64) -> bool {
     state.head.clock.wall_ms.saturating_sub(stamp_ms) > CLOCK_SKEW_MAX.0
         && stamp_ms > 0
-        && !state.head.clock_history.jumps.is_empty()
+        && (!state.head.clock_history.jumps.is_empty() || allows_setback(state, stamp_ms))
+}
+
+fn allows_setback(state: &State, stamp_ms: u64) -> bool {
+    state.head.version >= Cluster::SEVENTH && stamp_ms >= EARLIEST_PLAUSIBLE_MS
 }
 
 /// Returns the time at which to check the stored release metadata: `now_ms`, or a later expiry time
@@ -165,6 +188,7 @@ pub(super) fn advance(
         if is_correction(state, stamp_ms) {
             correct(state, context, stamp_ms, expected_ms);
         }
+        let expected_ms = undo_setback(state, context, stamp_ms, expected_ms);
         let ahead_ms = stamp_ms.saturating_sub(expected_ms);
         state
             .head
@@ -174,7 +198,8 @@ pub(super) fn advance(
     state.head.clock.wall_ms = state.head.clock.wall_ms.max(stamp_ms);
 }
 
-/// Sets the wall time back from `from_ms` towards `stamp_ms`, as far as the recorded jumps allow.
+/// Sets the wall time back from `from_ms` towards `stamp_ms`: first by the recorded jumps, and then by
+/// a setback if that is allowed.
 fn correct(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms: u64) {
     let (mut to_ms, mut undone) = (from_ms, Vec::new());
     while to_ms - stamp_ms > CLOCK_SKEW_MAX.0
@@ -183,7 +208,16 @@ fn correct(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms:
         to_ms -= jump.length_ms;
         undone.push(jump);
     }
-    let to_ms = to_ms.min(state.head.clock.wall_ms);
+    let mut setback_ms = 0;
+    if to_ms - stamp_ms > CLOCK_SKEW_MAX.0 && allows_setback(state, stamp_ms) {
+        setback_ms = to_ms - stamp_ms;
+        let setback = &mut state.head.clock_history.setback;
+        *setback = Some(Setback {
+            length_ms: setback_ms.saturating_add(setback.map_or(0, |it| it.length_ms)),
+            age_ms: 0,
+        });
+    }
+    let to_ms = (to_ms - setback_ms).min(state.head.clock.wall_ms);
     context.facts.push(Fact::ClockCorrected {
         from_wall_ms: from_ms,
         to_wall_ms: to_ms,
@@ -195,10 +229,36 @@ fn correct(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms:
         from_ms,
         to_ms,
         undone,
+        shift_ms: 0_i64.saturating_sub_unsigned(setback_ms),
     }
     .apply_to(state);
     state.head.clock.wall_ms = to_ms;
     state.head.clock_history.corrected_index = context.position.index;
+}
+
+/// Moves the stored times forward again if a jump from `from_ms` to `stamp_ms` follows a setback.
+/// Otherwise a period with slow clocks would expire every token and hold. Returns the new `from_ms`.
+fn undo_setback(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms: u64) -> u64 {
+    let ahead_ms = stamp_ms.saturating_sub(from_ms);
+    let setback = state.head.clock_history.setback.as_mut();
+    let Some(setback) = setback.filter(|_| ahead_ms > CLOCK_SKEW_MAX.0) else {
+        return from_ms;
+    };
+    let length_ms = setback.length_ms.min(ahead_ms);
+    setback.length_ms -= length_ms;
+    let to_ms = from_ms + length_ms;
+    context.facts.push(Fact::ClockCorrected {
+        from_wall_ms: from_ms,
+        to_wall_ms: to_ms,
+    });
+    Correction {
+        from_ms,
+        to_ms,
+        undone: Vec::new(),
+        shift_ms: 0_i64.saturating_add_unsigned(length_ms),
+    }
+    .apply_to(state);
+    to_ms
 }
 
 /// Converts stored times to the corrected clock. A right that had expired at `from_ms` stays expired,
@@ -207,6 +267,8 @@ struct Correction {
     from_ms: u64,
     to_ms: u64,
     undone: Vec<Jump>,
+    /// Moves every time, whenever it was stored.
+    shift_ms: i64,
 }
 
 impl Correction {
@@ -249,7 +311,8 @@ impl Correction {
             // The cluster ends a drain by run time, which did not jump.
             if let Some(expiry) = &mut plan.drain_expiry {
                 let left_ms = expiry.run_ms.saturating_sub(run_ms);
-                expiry.wall_ms = expiry.wall_ms.min(self.to_ms.saturating_add(left_ms));
+                let shifted_ms = expiry.wall_ms.saturating_add_signed(self.shift_ms.max(0));
+                expiry.wall_ms = shifted_ms.min(self.to_ms.saturating_add(left_ms));
             }
         }
         for snapshot in state.snapshots.values_mut() {
@@ -272,6 +335,7 @@ impl Correction {
             for jump in &self.undone {
                 jump.undo(at_ms);
             }
+            *at_ms = at_ms.saturating_add_signed(self.shift_ms);
         }
     }
 
@@ -301,5 +365,6 @@ impl Correction {
                 jump.undo(at_ms);
             }
         }
+        *until_ms = until_ms.saturating_add_signed(self.shift_ms);
     }
 }

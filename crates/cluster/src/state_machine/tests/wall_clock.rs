@@ -118,6 +118,57 @@ fn clock_goes_back_only_as_far_as_it_jumped() {
 }
 
 #[test]
+fn cluster_that_was_formed_with_fast_clocks_follows_their_correction() {
+    let mut cluster = formed();
+    cluster.state.head.version = Cluster::SEVENTH;
+    issue(&mut cluster, "a", HOUR);
+    let corrected = START - 30 * DAY;
+    assert_eq!(
+        stamp_ms(&cluster.state, vec![corrected, START]),
+        Some(START)
+    );
+    assert_eq!(set_clocks(&mut cluster, 1), START);
+    assert_eq!(set_clocks(&mut cluster, corrected), corrected);
+    assert_eq!(expiry(&cluster, "a"), corrected + HOUR);
+    // After a week, a forward step is an outage again.
+    tick_after(&mut cluster, 8 * DAY);
+    set_clocks(&mut cluster, corrected + 9 * DAY);
+    assert_eq!(expiry(&cluster, "a"), corrected + HOUR);
+}
+
+#[test]
+fn period_with_slow_clocks_neither_ends_nor_revives_a_token_or_a_hold() {
+    let mut cluster = formed();
+    cluster.state.head.version = Cluster::SEVENTH;
+    issue(&mut cluster, "expired", HOUR);
+    issue(&mut cluster, "before", DAY);
+    tick_after(&mut cluster, 2 * HOUR);
+    let now = START + 2 * HOUR;
+    assert_eq!(set_clocks(&mut cluster, now - 30 * DAY), now - 30 * DAY);
+    issue(&mut cluster, "during", HOUR);
+    assert_eq!(active_holds(&cluster.state).count(), 2);
+    cluster.state = restore(all_rows(&cluster.state).unwrap().into_iter()).unwrap();
+    set_clocks(&mut cluster, now - DAY);
+    assert_eq!(set_clocks(&mut cluster, now), now);
+    let expiries = ["expired", "before", "during"].map(|id| expiry(&cluster, id));
+    assert_eq!(expiries, [START + HOUR, START + DAY, now + HOUR]);
+}
+
+#[test]
+fn false_window_starts_no_backup() {
+    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    cluster.state.head.version = Cluster::SEVENTH;
+    let strategy = &mut cluster.plan().strategy;
+    // The cluster's clock stands at 11:06.
+    strategy.window = Some("daily 11:00-15:00".parse().unwrap());
+    strategy.snapshot = true;
+    set_clocks(&mut cluster, START - 3 * HOUR);
+    assert_eq!(cluster.plan().snapshot, None);
+    set_clocks(&mut cluster, START);
+    assert!(cluster.plan().snapshot.is_some());
+}
+
+#[test]
 fn old_jump_is_accepted_unless_it_is_longer_than_its_age() {
     for (jump_ms, kept_ms) in [(DAY, DAY), (400 * DAY, 0)] {
         let mut cluster = formed();
