@@ -97,6 +97,32 @@ async fn removed_member_name_can_be_reused() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removal_is_checked_against_the_voters_after_the_promotion() {
+    let cluster = TestCluster::new(2).await;
+    let [voter, learner] = [0, 1].map(|index| cluster.member_service(index).identity().node);
+    let check = |promoted| {
+        let actor = admin_call(create_token("x")).actor;
+        cluster
+            .member_service(1)
+            .check_removal(actor, voter.clone(), promoted)
+    };
+    eventually("the check passes with the promotion", async || {
+        check(Some(learner.clone())).await == Ok(Reply::Unchanged)
+    })
+    .await;
+    let refused = check(None).await;
+    assert!(
+        matches!(
+            refused,
+            Err(WriteError::Refused(Refusal::WouldLoseQuorum { .. }))
+        ),
+        "{refused:?}"
+    );
+    assert_eq!(cluster.member_service(0).consensus().voters.len(), 1);
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_only_command_is_not_forwarded() {
     let cluster = TestCluster::with_three_voters().await;
     let follower = (cluster.leader() + 1) % 3;

@@ -11,6 +11,7 @@ use crate::session::Session;
 
 pub(super) async fn remove(session: &Session, node: &str) -> Result<(), Failure> {
     warn_if_rejoin_loses_state(session, node).await;
+    warn_if_last_in_scope(session, node).await;
     confirm::by_name(
         session,
         &format!("{node} will be removed from the cluster."),
@@ -97,6 +98,19 @@ fn print_removal_hints(node: &str) {
         "if {node} was ever a voter, it has the CA's private key; if someone else could read its disk, \
          replace the CA with `aegis-updates cluster rotate-ca`"
     );
+}
+
+async fn warn_if_last_in_scope(session: &Session, node: &str) {
+    let scopes = session.client.scopes().await;
+    for scope in scopes.into_iter().flat_map(|it| it.scopes) {
+        if scope.nodes.iter().map(|it| it.as_str()).eq([node]) && !scope.approvers.is_empty() {
+            let name = scope.name;
+            note!(
+                "warning: {node} is the last node of scope {name}. A plan for the whole cluster will need that \
+                 scope's approvers until you run `aegis-updates scope remove {name}`"
+            );
+        }
+    }
 }
 
 async fn warn_if_rejoin_loses_state(session: &Session, node: &str) {

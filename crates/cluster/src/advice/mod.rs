@@ -25,6 +25,7 @@ pub(crate) mod remedy;
 mod replaced_binaries;
 pub mod repository_expiry;
 pub mod restores;
+mod scopes;
 mod unreadable_data;
 pub mod wait;
 pub mod wait_reasons;

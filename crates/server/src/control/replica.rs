@@ -23,7 +23,7 @@ use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::submission::{Submission, run_ms};
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::access::principal::Principal;
-use aegis_updates_model::base::ids::MemberId;
+use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::{CLOCK_SKEW_MAX, HEALTH_AGE_MAX, RECONNECT_GRACE};
 use aegis_updates_raft::application::Payload;
 use aegis_updates_raft::member::Member;
@@ -282,8 +282,13 @@ impl Replica {
             }
             _ => return,
         };
+        *reachable_field = self.is_reachable(term, node);
+    }
+
+    /// Returns whether this leader of `term` has seen the node's host within `RECONNECT_GRACE`.
+    pub(crate) fn is_reachable(&self, term: u64, node: &NodeName) -> bool {
         let within = RECONNECT_GRACE.as_duration();
-        *reachable_field = self.0.samples.seen_within(term, node, within);
+        self.0.samples.seen_within(term, node, within)
     }
 
     /// Proposes `call` only if this member is the leader of `term`, and waits for the result.

@@ -148,6 +148,15 @@ pub trait MembershipService {
         action: MembershipAction,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
+    /// Fails if the leader would refuse to remove `node` after promoting `promoted`. Changes nothing.
+    /// Needs cluster version 7.
+    fn check_removal(
+        &self,
+        actor: Principal,
+        node: NodeName,
+        promoted: Option<NodeName>,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>>;
+
     /// Starts replacing the cluster's certificate authority (CA), which then continues
     /// automatically. `imported_ca` is the new CA's certificate and key in PEM. If it is `None`,
     /// the leader generates a CA.

@@ -320,6 +320,15 @@ impl MembershipService for InMemoryService {
         ready(Ok(Reply::Unchanged)).boxed()
     }
 
+    fn check_removal(
+        &self,
+        _: Principal,
+        _: NodeName,
+        _: Option<NodeName>,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(Ok(Reply::Unchanged)).boxed()
+    }
+
     fn rotate_ca(
         &self,
         _: Principal,

@@ -14,6 +14,7 @@ use aegis_updates_model::plans::plan::{Direction, Plan, Status};
 use aegis_updates_model::plans::progress::{self, Step};
 use aegis_updates_model::plans::spec::{Binary, DrainExpiry, Kind};
 use aegis_updates_model::plans::strategy::{OnNodeFailure, OnQuorumLoss};
+use aegis_updates_model::scopes::Scope;
 
 use super::fixture::{Fixture, name};
 use crate::advice::attention::explain;
@@ -37,6 +38,22 @@ fn single_wait(fixture: &Fixture) -> Wait {
 
 fn commands(wait: &Wait) -> Vec<&str> {
     wait.help.iter().map(|help| help.command.as_str()).collect()
+}
+
+#[test]
+fn scope_without_nodes_names_its_approvers_and_how_to_lift_them() {
+    let mut fixture = Fixture::with_nodes(3);
+    for (scope, nodes) in [(8, [3, 4]), (9, [4, 5])] {
+        fixture.state.scopes.insert(Scope {
+            name: name(scope),
+            nodes: nodes.map(name).into(),
+            approvers: ["lead".to_owned()].into(),
+            rollback: None,
+        });
+    }
+    let wait = single_wait(&fixture);
+    assert!(wait.detail.ends_with("still needs the approval of lead"));
+    assert_eq!(commands(&wait), ["aegis-updates scope remove n9"]);
 }
 
 /// Returns a cluster in which `n2` is being updated and is in `step`.

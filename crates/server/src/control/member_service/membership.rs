@@ -105,6 +105,10 @@ impl MemberService {
                 MembershipOperation::Change { node, act: action } => {
                     self.change(request, node, *action).await
                 }
+                MembershipOperation::CheckRemoval { node, promoted } => {
+                    let checked = self.check_planned_removal(node, promoted.as_ref()).await;
+                    LeaderResponse::Known(checked.map_err(WriteError::Refused))
+                }
             }
         };
         // If the quorum is lost, the next leader closes any change that was opened.
@@ -185,6 +189,34 @@ impl MemberService {
         }
         let requester = (request.actor.clone(), request.reason.clone());
         LeaderResponse::Known(self.run_change(requester, change, member, None).await)
+    }
+
+    /// Runs the checks of a removal on the membership that the promotion would produce.
+    async fn check_planned_removal(
+        &self,
+        node: &NodeName,
+        promoted: Option<&NodeName>,
+    ) -> Result<Reply, Refusal> {
+        let guard = timeout(LOCK_TIMEOUT, self.membership_lock.lock()).await;
+        let _guard = guard.map_err(|_elapsed| Refusal::MembershipChanging)?;
+        let mut state = State::clone(&self.replica.state());
+        let mut consensus = self.replica.consensus();
+        if let Some(promoted) = promoted {
+            let member = state.node(promoted)?.member;
+            state.head.membership.voters.insert(member);
+            consensus.voters.insert(member.0);
+        }
+        let removal = Change::Remove {
+            node: node.clone(),
+            reachable: self.replica.is_reachable(state.head.term.number, node),
+        };
+        open_membership::check(&state, &removal)?;
+        check_quorum_after(
+            &consensus,
+            MembershipAction::Remove,
+            state.node(node)?.member,
+        )?;
+        Ok(Reply::Unchanged)
     }
 
     /// Transfers leadership to the most up-to-date other voter, and returns whether that succeeded.

@@ -224,6 +224,12 @@ pub enum MembershipOperation {
         node: NodeName,
         act: MembershipAction,
     },
+    /// Changes nothing. Needs cluster version 7.
+    CheckRemoval {
+        node: NodeName,
+        /// The learner that is promoted first.
+        promoted: Option<NodeName>,
+    },
 }
 
 pub type MembershipResponse = LeaderResponse<Result<Reply, WriteError>>;

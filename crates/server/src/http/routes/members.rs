@@ -5,6 +5,7 @@ use aegis_updates_api::cluster::{Member, MemberAddressRequest, Members, ReplaceM
 use aegis_updates_cluster::state_machine::commands::{Apply as _, InheritNode};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::version::Cluster;
 
 use crate::control::service::MembershipAction;
 use crate::http::call::{Call, node_name};
@@ -46,7 +47,7 @@ async fn set_address(call: Call, body: MemberAddressRequest) -> Result<WriteOutc
 }
 
 /// Promotes the new member before removing the old one, so that the cluster is not a voter short in
-/// between. A retry continues where the last attempt stopped.
+/// between. The removal is checked first, so that a refusal changes nothing. A retry continues where the last attempt stopped.
 async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome, Problem> {
     let (old, new) = (node_name(&body.old)?, node_name(&body.new)?);
     if old == new {
@@ -60,8 +61,16 @@ async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome,
         is_below_voter_limit.is_some_and(|cluster| voters.len() < cluster.settings.voters_max);
     // At the voter limit, skip the promotion. The removal frees a place, and the new member is then
     // promoted automatically.
-    if (is_voter(&old)?, is_voter(&new)?) == (true, false) && is_below_voter_limit {
-        change(&call, new.clone(), MembershipAction::Promote).await?;
+    let needs_promotion =
+        (is_voter(&old)?, is_voter(&new)?) == (true, false) && is_below_voter_limit;
+    let promoted = needs_promotion.then(|| new.clone());
+    if state.head.version >= Cluster::SEVENTH {
+        let (core, actor) = (&call.api.core, call.principal.clone());
+        core.check_removal(actor, old.clone(), promoted.clone())
+            .await?;
+    }
+    if let Some(promoted) = promoted {
+        change(&call, promoted, MembershipAction::Promote).await?;
     }
     let inherit = InheritNode {
         old: old.clone(),

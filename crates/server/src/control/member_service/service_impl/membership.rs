@@ -34,6 +34,19 @@ impl MembershipService for MemberService {
         Box::pin(self.change_membership_via_leader(MembershipRequest { actor, reason, act }))
     }
 
+    fn check_removal(
+        &self,
+        actor: Principal,
+        node: NodeName,
+        promoted: Option<NodeName>,
+    ) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        Box::pin(self.change_membership_via_leader(MembershipRequest {
+            actor,
+            reason: None,
+            act: MembershipOperation::CheckRemoval { node, promoted },
+        }))
+    }
+
     fn rotate_ca(
         &self,
         actor: Principal,
