@@ -46,6 +46,7 @@ impl FakeCluster {
             intent: None,
             is_plan_active: true,
             open_permits: Vec::new(),
+            losses: Vec::new(),
             result: None,
             sequence: 0,
             accepted: None,

@@ -316,7 +316,8 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
     let warning = format!(
         "{log_position}\n\
          Recovery makes this host the only voter and cannot be undone. Changes that had not reached \
-         this host are lost, and every other member must join again.\n{choice}"
+         this host are lost, and every other member must join again. Reports of lost data are among \
+         them, and return only from the hosts that rejoin.\n{choice}"
     );
     // Unless `--yes` is given, the operator must confirm by typing the cluster's name.
     if let Err(failure) = cli::typed(globals.yes, &warning, survivor.cluster()) {

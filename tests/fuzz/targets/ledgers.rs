@@ -101,6 +101,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         is_plan_active: true,
         open_permits: Vec::new(),
         result: None,
+        losses: Vec::new(),
         sequence: ledger.sequence,
         accepted: None,
         observe_only: false,

@@ -52,7 +52,7 @@ use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::reasons::{Finding, Objection};
-use aegis_updates_model::data::status::DataStatus;
+use aegis_updates_model::data::status::{DataStatus, LostData};
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
@@ -81,6 +81,14 @@ pub use self::site::Site;
 pub use self::standby::{Standby, sources};
 use self::state_file::StateFile;
 pub use crate::helper::listener::fence_marker;
+
+/// Returns the losses that the data checks have stored, and not yet passed to the ledger.
+pub async fn stored_losses(helper: &launcher::Helper) -> Vec<LostData> {
+    let state = state::State::load(helper).await.unwrap_or_default();
+    let mut losses = state.records.status().pending_losses;
+    losses.extend(standby::stored_losses(helper).await);
+    losses
+}
 
 /// Runs the data checks of one host.
 pub struct Protector {

@@ -103,6 +103,9 @@ pub struct AppliedState {
     pub result: Option<ReportedResult>,
     /// The sequence number of the newest applied report.
     pub sequence: u64,
+    /// The node's losses that no operator has acknowledged.
+    #[serde(default)]
+    pub losses: Vec<LostData>,
     /// An externally installed binary that an operator accepted.
     #[serde(default)]
     pub accepted: Option<Digest>,
@@ -325,6 +328,7 @@ impl AppliedState {
             open_permits: node.open_permits.clone(),
             result: node.result.clone(),
             sequence: node.sequence,
+            losses: node.losses.clone(),
             accepted: node.accepted_digest,
             observe_only: node.observe_only,
         }

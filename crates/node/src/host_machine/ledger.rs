@@ -9,8 +9,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{Generation, NodeName};
+use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::intent::{Goal, Intent, PermitKind};
-use aegis_updates_model::fleet::observation::{Database, IntentResult, Observation, Rejoin};
+use aegis_updates_model::fleet::observation::{
+    Database, IntentResult, Notice, Observation, Rejoin, Report,
+};
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_model::statements::Baseline;
@@ -48,6 +51,10 @@ pub struct Ledger {
     /// Reports that have not appeared in the log yet, oldest first. A sequence number is never
     /// reused for a different report.
     pub outbox: Vec<Observation>,
+    /// The losses that the cluster has recorded, and no operator has acknowledged. `cluster recover`
+    /// can discard them, so a host that rejoins reports those that the cluster lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recorded_losses: Vec<LostData>,
     /// The ID of the newest effect.
     #[serde(rename = "acts")]
     pub last_effect_id: u64,
@@ -254,6 +261,7 @@ impl Ledger {
             last_permit_attempt: 0,
             sequence: 0,
             outbox: Vec::new(),
+            recorded_losses: Vec::new(),
             last_effect_id: 0,
             in_flight: None,
             ready: true,
@@ -279,10 +287,19 @@ impl Ledger {
     }
 
     /// Converts the ledger for a host that rejoins as a new member. Generations and reports start
-    /// over. Facts about the host's files and database are kept, including undelivered losses.
+    /// over. Facts about the host's files and database are kept, including unacknowledged losses.
     pub fn reset_for_new_member(self) -> Self {
         let work = self.work.and_then(Work::interrupted);
-        let mut outbox = self.outbox;
+        // Sequence number 0 counts as applied, so these are sent only if the cluster lacks them.
+        let recorded = self.recorded_losses.into_iter().map(|loss| Observation {
+            node: self.node.clone(),
+            generation: Generation::default(),
+            sequence: 0,
+            database: Database::default(),
+            report: Report::Noticed(Notice::DataLost(loss)),
+            outlook: None,
+        });
+        let mut outbox = Vec::from_iter(recorded.chain(self.outbox));
         outbox.retain(reports::is_loss);
         for loss in &mut outbox {
             loss.generation = Generation::default();
@@ -313,6 +330,12 @@ impl Ledger {
             rollback_at_exit: self.rollback_at_exit,
             ..Self::new(self.node)
         }
+    }
+
+    /// Returns the losses that no operator has acknowledged, whether or not the cluster has them.
+    pub fn unacknowledged_losses(&self) -> impl Iterator<Item = &LostData> {
+        let undelivered = self.outbox.iter().filter_map(reports::loss_in);
+        self.recorded_losses.iter().chain(undelivered)
     }
 
     pub(super) const fn is_restoring(&self) -> bool {

@@ -11,6 +11,7 @@
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
 use aegis_updates_model::fleet::intent::{Goal, Intent, Permit, PermitKind};
+use aegis_updates_model::fleet::observation::{Notice, Report};
 
 use super::action::{Action, Effect};
 use super::context::StepContext;
@@ -46,10 +47,15 @@ pub(super) fn handle_applied_state(context: &mut StepContext, applied: AppliedSt
     // If the ledger is behind the log, continue from the log's sequence number. The log would
     // reject lower ones.
     context.ledger.sequence = context.ledger.sequence.max(applied.sequence);
+    let missed_losses = reports::missed_losses(context, &applied);
     reports::prune_outbox(context, &applied);
+    context.ledger.recorded_losses.clone_from(&applied.losses);
     context.ledger.accepted = applied.accepted;
     update_deadlines(context, &applied);
     context.memory.applied = Some(applied);
+    for loss in missed_losses {
+        reports::report(context, Report::Noticed(Notice::DataLost(loss)));
+    }
 }
 
 /// Applies timeouts that an operator changed for the current work.

@@ -8,9 +8,12 @@
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
+use aegis_updates_model::base::limits::LOSSES_MAX;
+use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::observation::{
     Database, IntentResult, Notice, Observation, Report,
 };
+use aegis_updates_model::plans::data_policy::MODEL_NAME_MAX;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
 
@@ -70,7 +73,31 @@ pub(super) fn report(context: &mut StepContext, report: Report) {
 }
 
 pub(super) const fn is_loss(observation: &Observation) -> bool {
-    matches!(observation.report, Report::Noticed(Notice::DataLost(_)))
+    loss_in(observation).is_some()
+}
+
+pub(super) const fn loss_in(observation: &Observation) -> Option<&LostData> {
+    match &observation.report {
+        Report::Noticed(Notice::DataLost(loss)) => Some(loss),
+        _ => None,
+    }
+}
+
+/// Returns the losses in the outbox that the cluster lacks, although it has applied their sequence
+/// numbers. A ledger from an older disk image reuses numbers, so a number is no evidence of delivery.
+pub(super) fn missed_losses(context: &StepContext, applied: &AppliedState) -> Vec<LostData> {
+    if applied.cannot_record_loss || applied.losses.len() >= LOSSES_MAX {
+        return Vec::new();
+    }
+    let is_recorded = |loss: &LostData| {
+        let model = String::from_iter(loss.model.chars().take(MODEL_NAME_MAX));
+        let mut recorded = applied.losses.iter();
+        recorded.any(|it| it.model == model && it.cause == loss.cause)
+    };
+    let outbox = context.ledger.outbox.iter();
+    let numbered = outbox.filter(|it| it.sequence <= applied.sequence);
+    let missed = numbered.filter_map(loss_in).filter(|it| !is_recorded(it));
+    missed.cloned().collect()
 }
 
 /// Sets the outlook of the report that was just added.
@@ -220,7 +247,8 @@ pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
         let is_notice = matches!(pending.report, Report::Noticed(_));
         // The sequence number can stay, because the log never applied it under the old
         // generation.
-        if is_notice && pending.generation < applied.generation {
+        // A loss is never dropped, so it must not keep a generation that the log rejects as too new.
+        if is_loss(pending) || (is_notice && pending.generation < applied.generation) {
             pending.generation = applied.generation;
         }
         let is_unapplied = pending.sequence > applied.sequence;
@@ -234,7 +262,7 @@ pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
 }
 
 /// Drops a rejected report, unless the plan is waiting for it. Such a report may be accepted
-/// later, and dropping it would stall the plan.
+/// later, and dropping it would stall the plan. A loss stays too, if the cluster can record it.
 pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) {
     let applied = context.memory.applied.clone();
     context.ledger.outbox.retain(|pending| {
@@ -251,7 +279,9 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
                 | Report::SteppedAside
                 | Report::Finished { .. }
         );
-        let is_kept = pending.sequence != sequence || (is_essential && is_awaited);
+        let is_open_loss =
+            is_loss(pending) && applied.as_ref().is_none_or(|it| !it.cannot_record_loss);
+        let is_kept = pending.sequence != sequence || (is_essential && is_awaited) || is_open_loss;
         // As in `prune_outbox`, a notice must repeat the state in a dropped answer.
         if !is_kept && matches!(pending.report, Report::Finished { .. }) {
             context.ledger.reported = None;

@@ -5,6 +5,8 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_host::agent::ledger_file::LedgerFile;
+use aegis_updates_host::protection;
 use aegis_updates_host::protection::secrets::{self, stop_unit};
 use aegis_updates_host_database::copies;
 use aegis_updates_host_managers::hand_back::{self, Step};
@@ -12,6 +14,8 @@ use aegis_updates_host_managers::service::relocation::Relocation;
 use aegis_updates_host_os::installation::marker;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_release::binary;
+use aegis_updates_model::data::status::LostData;
+use aegis_updates_node::host_machine::Ledger;
 
 use super::data_directory::DataDirectory;
 use super::identity::{self, Identity};
@@ -84,6 +88,22 @@ fn remove_state(dirs: &DataDirectory, database: &Database) -> Result<Vec<PathBuf
 /// Returns the file in the data directory that may be the only copy of some secrets.
 pub async fn unimported_export(config: &Config, path: &Path) -> Option<PathBuf> {
     secrets::unimported_export(&super::data_helper::helper(config, path)).await
+}
+
+/// Returns this host's record of the losses that no operator has acknowledged. The cluster may lack
+/// them.
+pub async fn unacknowledged_losses(config: &Config, path: &Path) -> Vec<LostData> {
+    let helper = super::data_helper::helper(config, path);
+    // A loss moves from the data checks to the ledger, so the ledger is read last.
+    let mut losses = protection::stored_losses(&helper).await;
+    let dirs = DataDirectory::of(config);
+    let ledger = LedgerFile::new(&dirs.ledger, &dirs.supervisor).load(&config.node.name);
+    for loss in ledger.iter().flat_map(Ledger::unacknowledged_losses) {
+        if !losses.contains(loss) {
+            losses.push(loss.clone());
+        }
+    }
+    losses
 }
 
 /// Returns the database's service to the operator, and keeps the daemon's state. The daemon must not
@@ -170,7 +190,29 @@ pub fn describe_steps<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Option<S
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_model::data::status::LossCause;
+
     use super::*;
+
+    #[tokio::test]
+    async fn losses_are_found_in_the_ledger_and_in_the_data_checks() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut config: Config = toml::from_str(crate::config::example::EXAMPLE).unwrap();
+        config.node.data_dir = directory.path().to_owned();
+        let (dirs, path) = (DataDirectory::of(&config), Path::new("config.toml"));
+        assert_eq!(unacknowledged_losses(&config, path).await, []);
+        let losses = ["sql", "vault"].map(|it| LostData::new(it, None, LossCause::Restart));
+        for path in [&dirs.data_checks(), &dirs.ledger] {
+            std::fs::create_dir_all(path).unwrap();
+        }
+        let record = serde_json::json!({ "unreported": [losses[0]] });
+        std::fs::write(dirs.data_checks().join("standby.json"), record.to_string()).unwrap();
+        let mut ledger = Ledger::new(config.node.name.clone());
+        ledger.recorded_losses.push(losses[1].clone());
+        let file = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
+        file.save(&ledger).unwrap();
+        assert_eq!(unacknowledged_losses(&config, path).await, losses);
+    }
 
     #[test]
     fn departure_reports_that_copies_could_not_be_listed() {

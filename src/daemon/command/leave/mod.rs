@@ -15,7 +15,9 @@ use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::daemon::Identity;
 use aegis_updates_server::daemon::adopt::installed_paths;
 use aegis_updates_server::daemon::doctor::is_daemon_running;
-use aegis_updates_server::daemon::leave::{describe, leave, unimported_export};
+use aegis_updates_server::daemon::leave::{
+    describe, leave, unacknowledged_losses, unimported_export,
+};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 
 use super::{fail, prompt, read};
@@ -39,6 +41,13 @@ pub async fn run(path: &Path, globals: &Globals) -> Result<(), Exit> {
     for node in &nodes {
         if let Some(warning) = describe_export(node).await {
             note!("warning: {warning}");
+        }
+        for loss in unacknowledged_losses(&node.config, &node.path).await {
+            let name = &node.config.node.name;
+            note!(
+                "warning: on {name}, {loss}. No operator has acknowledged that, and leaving deletes what may be \
+                 its only record; see docs/runbooks/missing-data.md"
+            );
         }
     }
     let is_supervised = |it: &Node| {

@@ -50,6 +50,7 @@ use aegis_updates_node::data::row_gaps::RowGaps;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+pub(super) use self::record::stored_losses;
 use self::record::{Cache, RecordGuard};
 use self::sources::{Sources, resolve};
 use super::listener_start::{POLL_INTERVAL, START_TIMEOUT, await_listener};

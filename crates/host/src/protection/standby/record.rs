@@ -25,6 +25,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use super::Standby;
+use crate::protection::launcher::Helper;
 use crate::protection::site::Site;
 use crate::protection::state::{Coverage, State};
 
@@ -62,6 +63,13 @@ pub struct Record {
     /// The first outage behind an unreported loss, and its plan, as long as nothing else has caused one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) outage: Option<(PlanId, Outage)>,
+}
+
+/// Returns the possible losses in the record on disk, for a caller that runs no `Standby`.
+pub(in crate::protection) async fn stored_losses(helper: &Helper) -> Vec<LostData> {
+    let path = helper.directory.join(FILE);
+    let record = run_blocking(move || json_file::read::<Record>(&path)).await;
+    record.ok().flatten().unwrap_or_default().unreported
 }
 
 impl Record {

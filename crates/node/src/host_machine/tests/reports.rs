@@ -172,7 +172,9 @@ fn loss() -> LostData {
 /// Removes the host from the cluster and joins it again, so the log has no report from it.
 fn rejoin(harness: &mut Harness) {
     harness.disk = harness.disk.clone().reset_for_new_member();
+    let losses = std::mem::take(&mut harness.applied.losses);
     harness.applied = Harness::new().applied;
+    harness.applied.losses = losses;
     harness.reports.clear();
     harness.contact = true;
     harness.crash();
@@ -206,6 +208,40 @@ fn delivered_loss_is_not_repeated_after_a_rejoin() {
     rejoin(&mut harness);
     harness.run_for(5_000);
     assert_eq!(harness.reports, [Report::Noticed(Notice::Changed)]);
+}
+
+#[test]
+fn loss_that_a_recovery_discarded_is_repeated_unless_it_was_acknowledged() {
+    for is_acknowledged in [false, true] {
+        let mut harness = Harness::new();
+        harness.run_for(3_000);
+        harness.send(Input::DataLost(loss()));
+        harness.run_for(3_000);
+        harness.applied.losses.clear();
+        if is_acknowledged {
+            harness.send(Input::AppliedState(harness.applied.clone()));
+        }
+        rejoin(&mut harness);
+        harness.run_for(5_000);
+        assert_eq!(harness.applied.losses.len(), usize::from(!is_acknowledged));
+    }
+}
+
+#[test]
+fn loss_is_delivered_although_a_restored_ledger_reused_its_number() {
+    for later_reports in [1, 5] {
+        let mut harness = Harness::new();
+        harness.run_for(3_000);
+        harness.contact = false;
+        harness.send(Input::DataLost(loss()));
+        let sequence = outbox(&harness)[0].sequence;
+        harness.send(Input::ReportRefused { sequence });
+        harness.applied.sequence += later_reports;
+        harness.contact = true;
+        harness.send(Input::AppliedState(harness.applied.clone()));
+        harness.run_for(5_000);
+        assert_eq!(harness.applied.losses, [loss()]);
+    }
 }
 
 #[test]

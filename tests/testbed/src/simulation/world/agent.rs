@@ -91,6 +91,7 @@ fn is_unchanged(known: &AppliedState, node: &Node, is_plan_active: bool) -> bool
         && known.is_plan_active == is_plan_active
         && known.open_permits == node.open_permits
         && known.result == node.result
+        && known.losses == node.losses
         && known.intent == node.intent
 }
 

@@ -182,6 +182,7 @@ impl Harness {
                 intent: None,
                 is_plan_active: true,
                 open_permits: Vec::new(),
+                losses: Vec::new(),
                 result: None,
                 sequence: 0,
                 accepted: None,
@@ -421,6 +422,9 @@ impl Harness {
             return;
         }
         self.applied.sequence = observation.sequence;
+        if let Report::Noticed(Notice::DataLost(loss)) = &observation.report {
+            self.applied.losses.push(loss.clone());
+        }
         if let Report::Finished {
             outcome: answer,
             used_restart_permit: is_committed,
