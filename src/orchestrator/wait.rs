@@ -48,7 +48,7 @@ pub(super) async fn wait_for_completion(client: &Client, id: &str) -> Result<(),
 async fn read(client: &Client, id: &str) -> Result<PlanResponse, client::Error> {
     let mut since = Instant::now();
     loop {
-        match client.plan_status(id).await {
+        match read_once(client, id).await {
             Err(client::Error::Refused(it)) if it.is_leaderless() => since = Instant::now(),
             Err(error) if is_outage(&error) && since.elapsed() < OUTAGE_MAX => client.next_member(),
             result => return result,
@@ -57,13 +57,70 @@ async fn read(client: &Client, id: &str) -> Result<PlanResponse, client::Error> 
     }
 }
 
+/// A member's local state can lack the plan, so only a quorum's response shows that it is gone.
+async fn read_once(client: &Client, id: &str) -> Result<PlanResponse, client::Error> {
+    match client.plan_status(id).await {
+        Err(client::Error::Refused(it)) if it.body.code == "unknown_plan" => {
+            client.plan_status_linearizable(id).await
+        }
+        result => result,
+    }
+}
+
 fn is_outage(error: &client::Error) -> bool {
     match error {
         client::Error::Unreachable { .. } => true,
-        // A member's local state can lack the plan, and a proxy can respond for a dead member.
-        client::Error::Refused(it) => {
-            it.is_retryable() || it.body.code == "unknown_plan" || matches!(it.status, 502..=504)
-        }
+        // A proxy can respond for a dead member.
+        client::Error::Refused(it) => it.is_retryable() || matches!(it.status, 502..=504),
         _ => false,
+    }
+}
+
+#[cfg(all(test, feature = "daemon"))]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use aegis_updates_api::client::{Endpoint, Settings};
+    use axum::http::StatusCode;
+    use axum::{Json, Router};
+    use serde_json::json;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    /// Returns the code with which a wait fails, if a member responds with `codes` and then with 403.
+    async fn wait_with_responses(codes: &'static [&'static str]) -> String {
+        let requests = Arc::new(AtomicUsize::new(0));
+        let router = Router::new().fallback(move || async move {
+            let (status, code) = match codes.get(requests.fetch_add(1, Ordering::Relaxed)) {
+                Some(&"unknown_plan") => (StatusCode::NOT_FOUND, "unknown_plan"),
+                Some(code) => (StatusCode::SERVICE_UNAVAILABLE, *code),
+                None => (StatusCode::FORBIDDEN, "kept_waiting"),
+            };
+            let problem =
+                json!({"success": false, "error": "", "code": code, "details": {}, "remedy": ""});
+            (status, Json(problem))
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let stop = tokio_util::sync::CancellationToken::new();
+        let serve = aegis_updates_server::http::transport::listen::serve_tcp;
+        tokio::spawn(serve(listener, None, router, stop));
+        let settings = Settings {
+            endpoints: vec![Endpoint::Url(url)],
+            timeout: Duration::from_secs(30),
+            ..Settings::default()
+        };
+        let client = Client::new(settings).unwrap();
+        wait_for_completion(&client, "p-1").await.unwrap_err().code
+    }
+
+    #[tokio::test]
+    async fn missing_plan_ends_the_wait_only_if_a_quorum_confirms_it() {
+        let confirmed = &["unknown_plan", "unknown_plan"];
+        assert_eq!(wait_with_responses(confirmed).await, "unknown_plan");
+        let local = &["no_leader", "unknown_plan", "no_leader"];
+        assert_eq!(wait_with_responses(local).await, "kept_waiting");
     }
 }

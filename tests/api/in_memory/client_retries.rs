@@ -279,3 +279,45 @@ async fn stream_fails_over_from_a_frozen_member() {
     let error = with_stubs(vec![None], None, open).await.unwrap_err();
     assert!(matches!(error, Error::Unreachable { .. }), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn stream_fails_if_its_body_stalls() {
+    pace_clock();
+    let stalling = Router::new().fallback(async || {
+        let chunks = futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>();
+        axum::body::Body::from_stream(chunks)
+    });
+    let read = async |client: &Client| client.export_journal().await.unwrap().chunk().await;
+    let error = with_stubs(vec![Some(stalling)], None, read).await;
+    assert!(error.unwrap_err().is_timeout());
+}
+
+/// Either response alone would arrive within the timeout.
+#[tokio::test(start_paused = true)]
+async fn local_read_gets_only_the_rest_of_the_timeout() {
+    pace_clock();
+    let slow = axum::middleware::map_request(async |request: axum::extract::Request| {
+        sleep(UPLOAD_TIMEOUT * 2 / 3).await;
+        request
+    });
+    let stubs = vec![Some(leaderless_stub().layer(slow))];
+    let error = with_stubs(stubs, None, async |it| it.summary().await.unwrap_err()).await;
+    assert!(matches!(error, Error::Unreachable { .. }), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn frozen_members_leave_time_for_a_local_read() {
+    pace_clock();
+    let local = axum::middleware::from_fn(
+        async |request: axum::extract::Request, next: axum::middleware::Next| match request
+            .uri()
+            .query()
+        {
+            Some("consistency=local") => Ok(Json(json!({ "nodes": [] }))),
+            _ => Err(next.run(request).await),
+        },
+    );
+    let stubs = vec![Some(leaderless_stub().layer(local)), None, None];
+    let nodes = with_stubs(stubs, None, async |it| it.nodes().await).await;
+    assert!(nodes.unwrap().nodes.is_empty());
+}

@@ -65,7 +65,7 @@ pub struct Settings {
     /// The CA certificate to trust for HTTPS, in PEM format. Defaults to the system's trust store.
     pub authority: Option<Vec<u8>>,
     /// The timeout for one call, including all of its retries. It starts again if a member reports that
-    /// it has no leader or is still downloading a release. Uploads and streams can take longer.
+    /// it is still downloading a release. Uploads and streams can take longer.
     pub timeout: Duration,
     /// The timeout for an upload, over all members. By default it continues while it makes progress.
     pub upload_timeout: Option<Duration>,
@@ -93,6 +93,7 @@ pub struct Client {
 
 /// One endpoint and the HTTP client that connects to it.
 struct Member {
+    endpoint: Endpoint,
     /// The socket path or URL, for error messages.
     name: String,
     base_url: String,
@@ -128,7 +129,7 @@ impl Client {
         let members: Result<Vec<_>, _> = settings
             .endpoints
             .iter()
-            .map(|endpoint| member(endpoint, settings.authority.as_deref()))
+            .map(|endpoint| member(endpoint, settings.authority.as_deref(), None))
             .collect();
         Ok(Self {
             members: members?,
@@ -171,10 +172,11 @@ impl Client {
         if self.was_recently_leaderless() {
             return self.get_plain(&local_path).await;
         }
-        match self.get_linearizable(path).await {
+        let deadline = self.deadline();
+        match self.get_linearizable_until(path, deadline).await {
             Err(Error::Refused(rejection)) if rejection.is_leaderless() => {
                 self.record_leaderless();
-                self.get_plain(&local_path).await
+                self.call_until(Request::get(&local_path), deadline).await
             }
             outcome => outcome,
         }
@@ -199,20 +201,30 @@ impl Client {
     /// Sends a linearizable read, with no local fallback. Tries every member before reporting that
     /// there is no leader, because one member may just be partitioned from the rest.
     async fn get_linearizable<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
+        self.get_linearizable_until(path, self.deadline()).await
+    }
+
+    async fn get_linearizable_until<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        deadline: Instant,
+    ) -> Result<T, Error> {
         // Do not retry on "no leader": the loop below asks each member once.
         let should_retry =
             |rejection: &ErrorResponse| rejection.is_retryable() && !rejection.is_leaderless();
-        let mut outcome = self
-            .call_with_retries(Request::get(path), should_retry)
-            .await;
+        let ask = |deadline| self.call_with_retries(Request::get(path), should_retry, deadline);
+        let mut outcome = ask(deadline).await;
+        // The other members get half of the remaining time, which leaves the rest for a local read.
+        let halfway = deadline - deadline.saturating_duration_since(Instant::now()) / 2;
         for _ in 1..self.members.len() {
             match &outcome {
                 Err(Error::Refused(rejection)) if rejection.is_members_own() => self.next_member(),
                 _ => break,
             }
-            outcome = self
-                .call_with_retries(Request::get(path), should_retry)
-                .await;
+            match ask(halfway).await {
+                Err(Error::Unreachable { .. }) => break,
+                next => outcome = next,
+            }
         }
         outcome
     }
@@ -309,24 +321,38 @@ impl Client {
         self.current.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Returns when a call that starts now times out.
+    fn deadline(&self) -> Instant {
+        Instant::now() + self.settings.timeout
+    }
+
     async fn call<T: DeserializeOwned>(&self, request: Request<'_>) -> Result<T, Error> {
+        self.call_until(request, self.deadline()).await
+    }
+
+    async fn call_until<T: DeserializeOwned>(
+        &self,
+        request: Request<'_>,
+        deadline: Instant,
+    ) -> Result<T, Error> {
         let asked = AtomicUsize::new(1);
         let should_retry = |it: &ErrorResponse| {
             it.is_retryable()
                 || it.is_members_own() && asked.fetch_add(1, Ordering::Relaxed) < self.members.len()
         };
-        self.call_with_retries(request, should_retry).await
+        self.call_with_retries(request, should_retry, deadline)
+            .await
     }
 
-    /// Sends a request, retrying across members until the timeout. Transport errors are always
+    /// Sends a request, retrying across members until `deadline`. Transport errors are always
     /// retried, and error responses only if the predicate accepts them.
     async fn call_with_retries<T: DeserializeOwned>(
         &self,
         request: Request<'_>,
         should_retry: impl Fn(&ErrorResponse) -> bool,
+        mut deadline: Instant,
     ) -> Result<T, Error> {
         let started = Instant::now();
-        let mut deadline = started + self.settings.timeout;
         let mut untried_members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         // Whether any attempt got past connecting.
         let mut has_connected = false;
@@ -408,7 +434,7 @@ impl Client {
                 // The member is still downloading the release. Restart the timeout and stay with
                 // it, because another member would start over.
                 Error::Refused(rejection) if rejection.is_being_fetched() => {
-                    deadline = Instant::now() + self.settings.timeout;
+                    deadline = self.deadline();
                 }
                 _ => self.next_member(),
             }
@@ -517,10 +543,14 @@ fn no_endpoint_error() -> Error {
     }
 }
 
-/// Builds the HTTP client for one endpoint.
-fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error> {
+/// Builds the HTTP client for one endpoint. `idle_timeout` limits each pause in a response.
+fn member(
+    endpoint: &Endpoint,
+    authority: Option<&[u8]>,
+    idle_timeout: Option<Duration>,
+) -> Result<Member, Error> {
     let config_error = |what: String| Error::Setting { what };
-    let (name, base, builder) = match endpoint {
+    let (name, base, mut builder) = match endpoint {
         Endpoint::ControlSocket(path) => (
             path.display().to_string(),
             "http://localhost".to_owned(),
@@ -538,6 +568,9 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
             (url.clone(), url, http_client::builder(trust))
         }
     };
+    if let Some(idle_timeout) = idle_timeout {
+        builder = builder.read_timeout(idle_timeout);
+    }
     let http = builder.connect_timeout(CONNECT_TIMEOUT).build();
     let http = http.map_err(|error| {
         config_error(format!(
@@ -546,6 +579,7 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
         ))
     })?;
     Ok(Member {
+        endpoint: endpoint.clone(),
         name,
         base_url: base,
         is_control_socket: matches!(endpoint, Endpoint::ControlSocket(_)),

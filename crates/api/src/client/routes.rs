@@ -112,6 +112,8 @@ routes! {
     execute_plan() -> PlanWriteResponse =
         post_keyed("/execute", body: Execute; key: Option<String>);
     plan_status(id) -> PlanResponse = get("/status/{id}");
+    /// Like `plan_status`, but never reads local state.
+    plan_status_linearizable(id) -> PlanResponse = get_linearizable("/status/{id}");
     history() -> Plans = get("/history" + query: PlanQuery);
 
     preview_plan() -> Preview = preview("/plans/preview", body: CreatePlan);

@@ -1,5 +1,7 @@
-//! Opens event streams and downloads. The timeout covers the response's head. The caller limits how
-//! long the body may pause.
+//! Opens event streams and downloads. The timeout covers the response's head. Reading the body
+//! fails if it pauses for that long too, or for `IDLE_TIMEOUT_MIN` if that is longer.
+
+use std::time::Duration;
 
 use reqwest::{Method, Response};
 use tokio::time::timeout;
@@ -7,6 +9,9 @@ use tokio::time::timeout;
 use super::error_response::read_error_response;
 use super::{CONNECT_TIMEOUT, Client, Error, Member};
 use crate::journal::JournalCursor;
+
+/// A healthy member sends a keep-alive in an event stream every five seconds.
+const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 
 impl Client {
     /// Sends a GET request and returns the response with its body unread.
@@ -41,6 +46,10 @@ impl Client {
         path: &str,
         after: Option<JournalCursor>,
     ) -> Result<Response, Error> {
+        // The member's own HTTP client has no such limit, because an upload's response takes longer.
+        let idle_timeout = self.settings.timeout.max(IDLE_TIMEOUT_MIN);
+        let authority = self.settings.authority.as_deref();
+        let member = &super::member(&member.endpoint, authority, Some(idle_timeout))?;
         let mut request = self.request(member, Method::GET, path);
         if let Some(after) = after {
             request = request.header("last-event-id", after.to_string());
