@@ -112,6 +112,18 @@ async fn versions(aegis: &AegisCluster) -> Vec<Value> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn summary_has_the_wait_of_clients_if_a_daemon_is_killed() {
+    let mut aegis = AegisCluster::new(&SEEDED_MODELS).await;
+    assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
+    aegis
+        .kill_daemon_at(&["database.locked-by-aegis-updates"])
+        .await;
+    let rolled = run_cli(&aegis.cluster, "n1", &["watch", "p-1"]).await;
+    assert_output(&rolled, 0, &[" s on every node of the plan"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn roll_and_rollback_lose_nothing_if_daemons_are_killed() {
     let mut aegis = AegisCluster::new(&SEEDED_MODELS).await;
     add_secrets(&mut aegis).await;

@@ -204,7 +204,7 @@ impl Protector {
             DataEffect::Protect(task) => {
                 *self.last_rehearsal.restart_began.locked() = Some(Instant::now());
                 if session.state.restart_coverage.is_none() {
-                    self.fence.begin_timing();
+                    session.state.held_since = fence::boot_time();
                 }
                 let prepared = procedure::protect(&mut session, task).await;
                 let prepared = prepared.map_err(|objection| session.explain(task, objection))?;

@@ -32,6 +32,9 @@ pub struct State {
     /// stays set after the release, until the replay has ended.
     #[serde(rename = "hold")]
     pub restart_coverage: Option<Coverage>,
+    /// The boot, and the time in it, at which that restart began to hold clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_since: Option<(Digest, u64)>,
     /// This restart has started the database without the firewall rules.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_stepped_aside: bool,

@@ -110,10 +110,12 @@ impl Sharer {
     }
 
     /// Returns a node whose unresponsive daemon keeps the file on a binary that this node has rolled back.
+    ///
+    /// During a plan there is none. The plan reports that daemon, and may be installing the binary again.
     pub fn awaits_report_of<'a>(&self, file: Digest, sharers: &'a Sharers) -> Option<&'a NodeName> {
         let (node, _) = sharers.iter().find(|(_, it)| it.is_none())?;
         let is_still_needed = highest(file, sharers)?.digest == file;
-        (self.is_exposed_to(file) && !is_still_needed).then_some(node)
+        (self.is_exposed_to(file) && !is_still_needed && !self.is_in_plan).then_some(node)
     }
 
     /// Returns the nodes that keep the file on a binary that this node has rolled back, if no plan

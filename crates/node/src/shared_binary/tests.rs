@@ -118,8 +118,11 @@ fn rollback_names_the_node_that_keeps_the_file() {
 fn rollback_names_the_unresponsive_daemon_that_keeps_the_file() {
     let mut rolled_back = sharer(3, 3);
     rolled_back.history.settle(binary(2));
+    let mut rolling_again = rolled_back.clone();
+    rolling_again.is_in_plan = true;
     for (own, file, other, is_reported) in [
         (&rolled_back, 3, None, true),
+        (&rolling_again, 3, None, false),
         (&rolled_back, 2, None, false),
         (&rolled_back, 3, Some(sharer(2, 3)), false),
         (&sharer(2, 3), 3, None, false),

@@ -19,8 +19,9 @@ use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::fence::{Review, Terms, review};
 use aegis_updates_node::data::replication::Note;
 use aegis_updates_node::host_machine::HealthProbe;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
+pub(super) use self::restart::boot_time;
 use super::listener_start::POLL_INTERVAL;
 use super::peers::local_settings;
 use super::site::Site;
@@ -45,8 +46,6 @@ pub struct FenceControl {
     site: Arc<Site>,
     state_file: Arc<StateFile>,
     standby: Arc<Standby>,
-    /// When this daemon shut clients out for the current restart.
-    held_since: Mutex<Option<Instant>>,
     /// `None` until the driver has run.
     is_progressing: Mutex<Option<bool>>,
     /// The result of the last review, and since when it applies.
@@ -59,7 +58,6 @@ impl FenceControl {
             site,
             state_file,
             standby,
-            held_since: Mutex::default(),
             is_progressing: Mutex::default(),
             cause: Mutex::default(),
         }

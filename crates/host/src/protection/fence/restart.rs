@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::fence::longest_wait;
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::replication::{Note, pauses_plan};
 use aegis_updates_node::host_machine::DataOutcome;
-use tokio::time::Instant;
 
 use super::FenceControl;
 use crate::helper::listener::Control;
@@ -23,6 +23,18 @@ use crate::protection::state_file::StateGuard;
 /// How long one attempt waits for the replay. The host state machine retries until its own
 /// deadline.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Returns the present time as `State::held_since` stores it.
+pub(in crate::protection) fn boot_time() -> Option<(Digest, u64)> {
+    let now = BootClock::read().ok()?.now();
+    Some((now.boot, now.ms))
+}
+
+/// Returns `None` if the host has rebooted since.
+fn elapsed_ms((boot, since_ms): (Digest, u64)) -> Option<u64> {
+    let (_, now_ms) = boot_time().filter(|(current, _)| *current == boot)?;
+    now_ms.checked_sub(since_ms)
+}
 
 impl FenceControl {
     /// Starts the listener for a restart that is about to begin, so that the node is out of rotation
@@ -44,11 +56,6 @@ impl FenceControl {
             }
         };
         Ok(listener.refuses_clients && listener.clients_wait)
-    }
-
-    /// Starts to measure how long clients are held.
-    pub(in crate::protection) fn begin_timing(&self) {
-        *self.held_since.locked() = Some(Instant::now());
     }
 
     /// Makes the listener refuse clients and store replicated writes, and waits until the requests in
@@ -127,14 +134,15 @@ impl FenceControl {
         let control = site.control();
         let mut gaps = Vec::new();
         let mut held = None;
-        let are_waiting =
-            site.clients_wait && control.fence().is_some() && !state.has_stepped_aside;
         if let Some(Coverage { listener, row_gaps }) = &state.restart_coverage {
+            // An interrupted attempt may already have released the listener, which lowers its fence.
+            let were_held =
+                control.fence().is_some() || listener.refuses_clients && control.is_released();
+            let have_waited = site.clients_wait && were_held && !state.has_stepped_aside;
             control.release()?;
             await_listener(site, listener, REPLAY_TIMEOUT, Control::is_finished).await?;
-            let since = self.held_since.locked().take().filter(|_| are_waiting);
-            if let Some(since) = since {
-                let held_ms = since.elapsed().as_millis() as u64;
+            let since = state.held_since.filter(|_| have_waited);
+            if let Some(held_ms) = since.and_then(elapsed_ms) {
                 tracing::info!(held_ms, "clients are let in again");
                 let seconds = longest_wait(Millis(held_ms)).as_duration().as_secs();
                 held = Some(Note::ClientsHeld { seconds });
@@ -150,6 +158,7 @@ impl FenceControl {
         let refused = control.take_refusal().then_some(Note::ClientsRefused);
         record.note(refused.or(held));
         if state.restart_coverage.take().is_some() {
+            state.held_since = None;
             record.collect_report().await?;
             state.persist().await?;
         }
