@@ -224,11 +224,17 @@ async fn cluster_recovers_from_single_survivor() {
     );
     for lost in ["n1", "n2"] {
         cluster.kill_daemon(lost).await;
-        std::fs::remove_dir_all(root.join(lost).join("updater")).unwrap();
     }
     run_cli_ok(&cluster, "n3", &recover).await;
     cluster.start_daemon("n3").unwrap();
     cluster.create_join_token("after").await;
+    cluster.start_daemon("n1").unwrap();
+    wait_until(WAIT_TIMEOUT, "n1 reports its removal", async || {
+        let status = run_cli(&cluster, "n1", &["status"]).await;
+        String::from_utf8_lossy(&status.stdout).contains("n1 was removed by a recovery")
+    })
+    .await;
+    cluster.kill_daemon("n1").await;
     for lost in ["n1", "n2"] {
         run_cli_ok(&cluster, "n3", &["cluster", "remove", lost, "--yes"]).await;
     }

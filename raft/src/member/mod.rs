@@ -157,6 +157,12 @@ impl Member {
         self.0.network.removals().has_missed_removal(&self.0.raft)
     }
 
+    /// Returns the address of a peer whose certificate shows that the cluster was recovered without
+    /// this member.
+    pub fn recovered_at(&self) -> Option<String> {
+        self.0.network.recovered_at()
+    }
+
     /// Returns the ID and address of each removed member that has recently called this one.
     pub fn removed_callers(&self) -> Vec<(u64, std::net::IpAddr)> {
         self.0.network.removals().recent_callers()

@@ -58,6 +58,8 @@ pub(super) struct Connections {
     connectors: Mutex<Connectors>,
     addresses: Mutex<Addresses>,
     pools: Mutex<BTreeMap<(u64, Lane), LanePool>>,
+    /// The last address at which a member of a later incarnation has responded.
+    recovered_at: Mutex<Option<String>>,
 }
 
 /// The connectors for the current and the previous credentials. Every connection and connection
@@ -147,6 +149,7 @@ impl Connections {
             }),
             addresses: Mutex::new(addresses),
             pools: Mutex::default(),
+            recovered_at: Mutex::default(),
         }
     }
 
@@ -320,6 +323,9 @@ impl Connections {
         timeout(CONNECT_TIMEOUT, async {
             let connector = self.connectors.locked().current.clone();
             let (stream, presented) = connector.connect(address).await?;
+            if presented.as_ref().is_some_and(|it| it.supersedes(&self.me)) {
+                *self.recovered_at.locked() = Some(address.to_owned());
+            }
             let expected = CertIdentity {
                 cluster: self.me.cluster.clone(),
                 member: to,
@@ -350,6 +356,10 @@ impl Connections {
         let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
         let refused = |error: &io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
         connected.is_ok_and(|connected| connected.is_err_and(|error| refused(&error)))
+    }
+
+    pub(super) fn recovered_at(&self) -> Option<String> {
+        self.recovered_at.locked().clone()
     }
 
     fn address(&self, to: u64) -> Option<String> {

@@ -108,6 +108,10 @@ impl Dialer {
         connected.is_ok_and(|connected| connected.is_ok())
     }
 
+    pub(super) fn recovered_at(&self) -> Option<String> {
+        self.connections.recovered_at()
+    }
+
     pub(super) async fn is_refused(&self, to: u64) -> bool {
         self.connections.is_refused(to).await
     }

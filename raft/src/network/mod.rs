@@ -194,6 +194,10 @@ impl Network {
         self.reachability.reason(members)
     }
 
+    pub(crate) fn recovered_at(&self) -> Option<String> {
+        self.dialer.recovered_at()
+    }
+
     pub(crate) fn removals(&self) -> &removals::Removals {
         &self.dialer.removals
     }

@@ -23,6 +23,19 @@ impl CertIdentity {
         let is_same_member = (&self.cluster, self.member) == (&expected.cluster, expected.member);
         is_same_member && keys_match(self.key, expected.key)
     }
+
+    /// Returns whether this belongs to a later incarnation of `other`'s cluster.
+    pub(crate) fn supersedes(&self, other: &Self) -> bool {
+        let (own, other) = (self.incarnation(), other.incarnation());
+        own.0 == other.0 && own.1 > other.1
+    }
+
+    /// Splits the name that `Identity::certificate_cluster_name` has formed.
+    fn incarnation(&self) -> (&str, u64) {
+        let parts = self.cluster.rsplit_once('.');
+        let parts = parts.and_then(|(name, number)| Some((name, number.parse().ok()?)));
+        parts.unwrap_or((&self.cluster, 1))
+    }
 }
 
 /// Returns whether the keys match, or true if either is unknown. Simulated peers present no key,
@@ -65,5 +78,29 @@ pub(crate) fn parse_identity(certificate: &CertificateDer<'_>) -> Option<CertIde
 impl fmt::Display for CertIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "member {} of cluster {}", self.member, self.cluster)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CertIdentity;
+
+    #[test]
+    fn only_a_later_incarnation_of_the_same_cluster_supersedes() {
+        let identity = |cluster: &str| CertIdentity {
+            cluster: cluster.to_owned(),
+            member: 1,
+            key: None,
+        };
+        for (peer, own, expected) in [
+            ("a-1f.2", "a-1f", true),
+            ("a-1f.10", "a-1f.9", true),
+            ("a-1f", "a-1f.2", false),
+            ("a-1f.2", "a-1f.2", false),
+            ("b-2e.2", "a-1f", false),
+        ] {
+            let supersedes = identity(peer).supersedes(&identity(own));
+            assert_eq!(supersedes, expected, "{peer} and {own}");
+        }
     }
 }

@@ -1,4 +1,5 @@
-//! What a member reports after hosts were restored from older copies of their data directories.
+//! What a member reports after hosts were restored from older copies of their data directories, or
+//! the cluster was recovered.
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
@@ -6,6 +7,7 @@ use aegis_updates_model::base::text::format_names;
 use super::daemon_unit::{LocalCommand, UnitAction};
 use super::remedy::Remedy;
 use super::wait::{JOIN_TOKEN_COMMAND, Wait};
+use super::wait_reasons::REMOVED_MEMBER;
 
 /// The histories differ at or before `index`. `others` are known to contradict `node`.
 pub fn diverged(node: &NodeName, others: &[NodeName], index: u64, applied: u64) -> Wait {
@@ -51,6 +53,27 @@ pub fn restored_peer(peer: &NodeName) -> Wait {
         .suggest(
             format!("finally, on {peer}, with its daemon stopped"),
             Remedy::Local(LocalCommand::Join, Some(peer.clone())),
+        )
+}
+
+/// The member at `address` belongs to a recovered cluster, which accepts no earlier member.
+pub fn removed_by_recovery(node: &NodeName, address: &str) -> Wait {
+    let detail = format!(
+        "{node} was removed by a recovery of the cluster, which continues at {address}. The state shown here is stale. Its database keeps running"
+    );
+    Wait::needs_operator(REMOVED_MEMBER, node, detail)
+        .help(
+            format!("there, if `cluster members` still lists {node}"),
+            format!("aegis-updates cluster remove {node}"),
+        )
+        .help("to rejoin, there", JOIN_TOKEN_COMMAND)
+        .suggest(
+            "then, on this host, with its daemon stopped",
+            Remedy::Local(LocalCommand::Join, Some(node.clone())),
+        )
+        .suggest(
+            "to retire it, with its daemon stopped",
+            Remedy::Local(LocalCommand::Leave, Some(node.clone())),
         )
 }
 

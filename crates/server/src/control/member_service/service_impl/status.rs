@@ -7,7 +7,7 @@ use aegis_updates_api::member::{Identity, RaftStatus};
 use aegis_updates_cluster::advice::restores;
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
-use aegis_updates_model::base::limits::ISOLATED_AFTER;
+use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, ISOLATED_AFTER};
 use aegis_updates_raft::view::Role;
 
 use crate::control::certificate_expiry::Expiries;
@@ -60,6 +60,13 @@ impl StatusService for MemberService {
             None if outdated || restored.is_empty() => None,
             None => restores::lost_majority(node, &names(&view.voters), &restored),
         };
+        // The earlier members may still have a quorum of their own. This does not set `removed`, which
+        // would take the database of every other survivor out of rotation.
+        let is_leaderless = self.replica.commit_age() > HEALTH_AGE_MAX.as_duration();
+        let recovered_at = self.replica.member().recovered_at();
+        let recovered_at = recovered_at.filter(|_| is_leaderless);
+        let recovery = recovered_at.map(|address| restores::removed_by_recovery(node, &address));
+        let halted = recovery.or(halted);
         let voters: Vec<u64> = view.voters.iter().copied().collect();
         RaftStatus {
             leader: view.leader.filter(|_| has_contact).map(MemberId),
