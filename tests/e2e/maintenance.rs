@@ -136,10 +136,10 @@ async fn undrain_reports_success_only_for_a_node_in_rotation() {
     drain_and_freeze().await;
     let undrain = ["node", "undrain", "n2", "--timeout", "5s"];
     let undrain = run_cli(&cluster, "n1", &undrain).await;
-    assert_output(&undrain, 0, &["n2 is not back in rotation yet"]);
+    assert_output(&undrain, 0, &["n2 is out of rotation"]);
     let watch = ["watch", "p-2", "--output", "json", "--timeout", "3s"];
     let watch = run_cli(&cluster, "n1", &watch).await;
-    assert_output(&watch, 0, &["n2 is not back in rotation yet"]);
+    assert_output(&watch, 0, &["n2 is out of rotation"]);
 }
 
 /// Waits until `can-stop` fails for the node, then starts `can-stop --wait` and returns it once it

@@ -122,6 +122,9 @@ impl PreviewNode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostView {
     pub reachable: bool,
+    /// Whether the daemon responds to the leader, even if it has sent no recent sample.
+    #[serde(default)]
+    pub is_connected: bool,
     /// The age of the latest health sample, or `None` if there is none.
     pub age_ms: Option<u64>,
     pub sample: Option<Sample>,
@@ -149,6 +152,7 @@ impl From<Host> for HostView {
         };
         Self {
             reachable: sample.is_some(),
+            is_connected: host.is_connected,
             age_ms,
             sample: sample.map(Arc::unwrap_or_clone),
             unhealthy_for_ms: host.unhealthy_for.map(|age| age.0),

@@ -52,6 +52,11 @@ pub trait ClusterLink: Send + Sync + 'static {
         BTreeSet::new()
     }
 
+    /// Returns whether the active plan has yet to restart this node, and accepts its drift.
+    fn will_apply_drift(&self) -> bool {
+        false
+    }
+
     /// Asks a peer's daemon from where its host connects to this node's database, and which of
     /// `aliases` it has. The result is empty if it does not respond.
     fn sources_of(

@@ -147,6 +147,7 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
         None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
             ("no report yet", None)
         }
+        None if host.is_some_and(|host| host.is_connected) => ("no recent report", unreachable_for),
         None => match host.and_then(|host| host.probed) {
             Some(true) if was_drained => ("out of rotation; daemon unreachable", unreachable_for),
             Some(true) => ("serving; daemon unreachable", unreachable_for),

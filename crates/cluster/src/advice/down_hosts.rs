@@ -1,14 +1,17 @@
-//! Describes the hosts that an operator has marked down, and suggests marking a dead one.
+//! Describes the hosts that an operator has marked down, and suggests marking or removing a dead one.
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::RECONNECT_GRACE;
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::{MarkedDown, Node};
-use aegis_updates_model::fleet::view::{ClusterView, Sample};
+use aegis_updates_model::fleet::view::{ClusterView, Host, Sample};
 
+use super::daemon_unit::UnitAction;
 use super::remedy::Remedy;
 use super::wait::{Help, Wait};
 use crate::decision::rollout::is_reachable;
+use crate::state_machine::commands::Change;
+use crate::state_machine::commands::cluster::open_membership;
 use crate::state_machine::state::State;
 
 /// The code of the wait for a marked host that has returned.
@@ -44,6 +47,44 @@ pub(crate) fn returned_wait(
         format!("to let it serve {version} anyway"),
         format!("aegis-updates node mark-up {name}"),
     )
+}
+
+/// Corrects the waits for a daemon that responds, and whose sample is only late. It needs no start,
+/// and its host is not lost.
+pub(crate) fn describe_late_samples(view: &ClusterView, waits: &mut [Wait]) {
+    let is_unreachable = |wait: &&mut Wait| matches!(&*wait.code, "daemon_silent" | "host_silent");
+    for wait in waits.iter_mut().filter(is_unreachable) {
+        let node = wait.subject.as_ref().and_then(|name| name.parse().ok());
+        let is_connected = |node: &NodeName| view.hosts.get(node).is_some_and(|it| it.is_connected);
+        if let Some(node) = node.filter(is_connected) {
+            wait.detail = format!(
+                "the daemon on {node} is running, but has sent no recent report of its database"
+            );
+            let when = format!("on {node}, if this lasts");
+            wait.help = vec![Remedy::DaemonUnit(UnitAction::ShowLog, Some(node)).help(when)];
+        }
+    }
+}
+
+/// Withholds the offer to remove an unreachable host while the leader would reject that, because it
+/// saw the host within `RECONNECT_GRACE`.
+pub(crate) fn withhold_early_removal(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+    let is_early = |help: &Help| {
+        let Some(Remedy::RemoveNode(node)) = &help.remedy else {
+            return false;
+        };
+        let age = view.hosts.get(node).and_then(Host::age);
+        let removal = Change::Remove {
+            node: node.clone(),
+            reachable: true,
+        };
+        !is_reachable(view, node)
+            && age.is_some_and(|age| age <= RECONNECT_GRACE)
+            && open_membership::check(state, &removal).is_err()
+    };
+    for wait in waits {
+        wait.help.retain(|help| !is_early(help));
+    }
 }
 
 /// Offers `node mark-down` wherever a wait offers to remove a lost host, if it would be accepted.

@@ -76,6 +76,22 @@ pub(crate) fn new_settings(nodes: &[&str]) -> Wait {
         .suggest("to apply them now", Remedy::restart(nodes))
 }
 
+/// The code of `unit_not_reloaded`.
+pub const UNIT_NOT_RELOADED: &str = "unit_not_reloaded";
+
+/// This is only an offer, because systemd also asks for a reload if a file was merely touched.
+pub(crate) fn unit_not_reloaded(node: &NodeName, unit: &str) -> Wait {
+    let detail = format!(
+        "{node} keeps its old settings, even across a restart, because systemd has not reloaded {unit} since it changed"
+    );
+    Wait::offer(UNIT_NOT_RELOADED, node, detail)
+        .help(format!("on {node}"), "systemctl daemon-reload")
+        .help(
+            "then, to apply the edit",
+            format!("aegis-updates restart --nodes {node} --allow-drift"),
+        )
+}
+
 /// Describes the part of staging that a node is in. Only an update downloads a binary.
 pub fn describe_staging(plan: &Plan, is_rehearsing: bool) -> &'static str {
     if is_rehearsing {
@@ -585,12 +601,29 @@ pub(crate) fn admin_replacement(
         .help("to show the current epoch", "aegis-updates epoch show")
 }
 
+/// The code of `observe_only`.
+pub const OBSERVE_ONLY: &str = "watched";
+
+/// Replaces the offer to arm nodes, if the database has `peers` that are not nodes of this cluster.
+/// They may be in another cluster, and two clusters could restart all nodes at once.
+pub fn with_outside_peers(observe_only: Wait, peers: &[String]) -> Wait {
+    let (nodes, peers) = (&observe_only.detail, format_names(peers));
+    let detail = format!("{nodes}. These peers of the database are not in this cluster: {peers}");
+    let mut wait = Wait::new(WaitKind::Offer, OBSERVE_ONLY, None, detail)
+        .help("to check for a second cluster", "aegis-updates doctor")
+        .help("to add each peer's host", JOIN_TOKEN_COMMAND);
+    for help in observe_only.help {
+        wait = wait.help("only if those hosts will run no daemon", help.command);
+    }
+    wait
+}
+
 pub fn observe_only(nodes: &[&str]) -> Wait {
     let detail = format!(
         "observe-only (adopted but not armed): {}",
         format_names(nodes)
     );
-    Wait::new(WaitKind::Offer, "watched", None, detail).help(
+    Wait::new(WaitKind::Offer, OBSERVE_ONLY, None, detail).help(
         "to allow plans to update them",
         format!("aegis-updates node arm {}", nodes.join(" ")),
     )

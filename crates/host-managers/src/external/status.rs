@@ -14,7 +14,7 @@ use crate::other_program::OtherProgram;
 use crate::service::backend::{ServiceState, ServiceStatus};
 use crate::service::detect::{describe_move, detect_manager, serving_process};
 
-/// How long a status that reports drift is cached. An operator is probably correcting it.
+/// How long a status that reports an edit is cached. An operator is probably correcting it.
 const DRIFT_CACHE_TTL: Duration = Duration::from_secs(3);
 
 impl ExternalManager {
@@ -125,9 +125,11 @@ impl ExternalManager {
 
     pub(super) async fn build_manager_status(&self) -> ManagerStatus {
         let recent = self.cache().status.clone();
-        let recent = recent.filter(|(queried_at, status)| match status.drift {
-            Some(_) => queried_at.elapsed() < DRIFT_CACHE_TTL,
-            None => queried_at.elapsed() < self.backend.status_cache_ttl(),
+        let recent = recent.filter(|(queried_at, status)| {
+            match status.drift.as_ref().or(status.unit_to_reload.as_ref()) {
+                Some(_) => queried_at.elapsed() < DRIFT_CACHE_TTL,
+                None => queried_at.elapsed() < self.backend.status_cache_ttl(),
+            }
         });
         let status = match recent {
             Some((_, status)) => Ok(status),
@@ -156,6 +158,7 @@ impl ExternalManager {
                     .as_ref()
                     .is_some_and(|it| it.restart_count == 0 || is_requested),
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
+            unit_to_reload: status.as_ref().and_then(|it| it.unit_to_reload.clone()),
             drift: status.and_then(|status| status.drift),
             query_error,
             pending_changes: None,

@@ -171,6 +171,8 @@ pub struct ServiceStatus {
     /// Why a restart needs an operator's consent, for example because it would apply changes that a
     /// rollback cannot undo.
     pub drift: Option<String>,
+    /// The systemd unit, if it has changed on disk since systemd loaded it.
+    pub(crate) unit_to_reload: Option<String>,
     /// Why the manager cannot safely stop the database and keep it stopped.
     pub stop_blocker: Option<String>,
     /// `ServiceBackend::stop` could kill the database while it saves, but `restart` cannot.
@@ -206,6 +208,7 @@ impl ServiceStatus {
             launch_inputs: LaunchInputs::default(),
             last_exit: None,
             drift: None,
+            unit_to_reload: None,
             stop_blocker: None,
             kills_early: false,
             wrapping: Wrapping::None,

@@ -227,6 +227,7 @@ impl Executor {
         let due_import = protector.and_then(|it| it.secrets.describe_due_import());
         let replication = probe.replication.as_ref().filter(|_| healthy);
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
+        let drift = probe.manager.drift.clone();
         Sample {
             replication: probe.replication.clone(),
             has_response: probe.has_response,
@@ -264,6 +265,7 @@ impl Executor {
                 manager: Some(probe.manager.name.clone()).filter(|name| !name.is_empty()),
                 changed_settings: probe.manager.changed_settings.clone(),
                 pending_changes: probe.manager.pending_changes.clone(),
+                unit_to_reload: probe.manager.unit_to_reload.clone(),
                 replaced_binary: (digest.is_some() && digest != installed)
                     .then(|| shell_quote(&self.paths.install.program().to_string_lossy())),
                 awaits_unsealing: self
@@ -284,7 +286,7 @@ impl Executor {
                     .or(due_import)
                     .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
                     .or(probe.manager.other_program.clone())
-                    .or(probe.manager.drift.clone())
+                    .or(drift.filter(|_| !self.link.will_apply_drift()))
                     .or(probe.manager.problem.clone())
                     .or(hold)
                     .or_else(|| self.hook_runner.problem(ledger.step()))

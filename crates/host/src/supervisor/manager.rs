@@ -223,6 +223,7 @@ impl ProcessManager for BuiltinManager {
                 }),
                 pending_changes: difference.filter(|_| is_supervised),
                 changed_settings: None,
+                unit_to_reload: None,
                 failure: None,
                 log_hint: self.settings.log.display().to_string(),
                 restarts: status.as_ref().map_or(0, |status| status.restarts),

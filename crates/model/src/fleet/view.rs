@@ -108,6 +108,8 @@ pub struct Remarks {
     /// Configuration changes that take effect at the next planned restart.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
+    /// The database's systemd unit, if it has changed on disk since systemd loaded it.
+    pub unit_to_reload: Option<String>,
     /// The changed settings with which a plan starts the database, or failed to start it.
     pub changed_settings: Option<String>,
     /// The path of the installed binary, quoted for a shell, while the database runs another one.
@@ -227,6 +229,9 @@ pub struct Host {
     /// The time since the last sample or, if there was none in this term, since this leader started
     /// listening.
     pub unreachable_for: Millis,
+    /// Whether the daemon has just responded to the leader. It sends no sample while a probe is slow,
+    /// such as the first one after its start. Only advice uses this.
+    pub is_connected: bool,
     /// How long the samples have continuously reported an unhealthy database.
     pub unhealthy_for: Option<Millis>,
     /// The result of the leader's own probe of the database, which runs only while the host is

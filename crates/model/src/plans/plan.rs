@@ -325,6 +325,18 @@ impl Plan {
             && self.rollback_notice_until_run_ms.is_none()
     }
 
+    /// Returns whether the plan accepts a change that was made outside it, and has yet to apply that
+    /// to the node. A paused plan does so once it resumes.
+    pub fn will_apply_drift(&self, node: &NodeName) -> bool {
+        use progress::Status::{Pending, Staged, Staging, Updating};
+        let status = self.nodes.get(node).map(|it| &it.status);
+        self.strategy.allow_drift
+            && matches!(self.kind, Kind::Update | Kind::Restart)
+            && matches!(self.status, Status::InProgress | Status::Paused { .. })
+            && !self.cancelling
+            && matches!(status, Some(Pending | Staging | Staged | Updating { .. }))
+    }
+
     /// Returns whether `on_node_failure` applies now. In any other pause, it applies once the plan
     /// resumes.
     pub fn acts_on_failures(&self) -> bool {

@@ -207,6 +207,9 @@ pub struct ManagerStatus {
     /// Configuration changes that take effect at the next planned start.
     #[serde(rename = "pending")]
     pub pending_changes: Option<String>,
+    /// The systemd unit, if it has changed on disk since systemd loaded it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unit_to_reload: Option<String>,
     /// Describes the changed settings with which the current work starts the database. They may be
     /// the cause of a failure, so the release is then not quarantined (R16).
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -98,6 +98,12 @@ impl ClusterLink for AgentLink {
             .unwrap_or_default()
     }
 
+    fn will_apply_drift(&self) -> bool {
+        let state = self.member_service.replica().state();
+        let plan = state.active_plan_of(&self.node);
+        plan.is_some_and(|plan| plan.will_apply_drift(&self.node))
+    }
+
     fn sources_of(&self, peer: &Peer, aliases: BTreeSet<IpAddr>) -> BoxFuture<'_, Vec<SocketAddr>> {
         let (replica, name) = (self.member_service.replica(), peer.name.parse::<NodeName>());
         let member = name

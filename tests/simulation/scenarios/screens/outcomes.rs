@@ -3,7 +3,9 @@
 use aegis_updates_api::plan::NodeStatus;
 use aegis_updates_api::preview::deduct_skipped_waits;
 use aegis_updates_cluster::advice::attention::pending_plan_wait;
-use aegis_updates_cluster::advice::wait_reasons::database_down;
+use aegis_updates_cluster::advice::wait_reasons::{
+    UNIT_NOT_RELOADED, Wait, database_down, drained,
+};
 use aegis_updates_cluster::state_machine::no_return;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
@@ -20,6 +22,36 @@ use super::*;
 fn leader_state(world: &mut World) -> &mut State {
     let leader = world.log.leader.unwrap();
     &mut world.member_mut(leader).state
+}
+
+#[test]
+fn ended_drain_is_not_blamed_for_a_later_absence() {
+    let world = rolled_back();
+    let (mut plan, mut summary) = (ended(&world).unwrap(), summary(&world, true));
+    plan.kind = aegis_updates_model::plans::spec::Kind::Drain;
+    plan.status = aegis_updates_api::plan::PlanStatus::Completed;
+    plan.took_ms = None;
+    summary.nodes[1].in_balancer = None;
+    assert_eq!(
+        receipt(&plan, Some(&summary))[0],
+        "The drain ended. At present, the daemon on n2 is unreachable."
+    );
+    summary.nodes[1].in_balancer = Some(false);
+    summary.waits = vec![drained(&summary.nodes[1].node, 1_000)];
+    assert_eq!(receipt(&plan, Some(&summary))[0], "The drain ended.");
+}
+
+#[test]
+fn report_names_a_unit_that_was_not_reloaded() {
+    let world = rolled_back();
+    let (plan, mut summary) = (ended(&world).unwrap(), summary(&world, true));
+    summary.verdict = aegis_updates_api::summary::Verdict::Ok;
+    summary.waits = vec![Wait::offer(
+        UNIT_NOT_RELOADED,
+        &"n2",
+        "n2 keeps its settings",
+    )];
+    assert!(receipt(&plan, Some(&summary)).contains(&"n2 keeps its settings.".to_owned()));
 }
 
 #[test]

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 use aegis_updates_api::summary::{NodeState, Summary, Verdict};
-use aegis_updates_cluster::advice::wait_reasons::ROLLBACK_FAILED;
+use aegis_updates_cluster::advice::wait_reasons::{ROLLBACK_FAILED, UNIT_NOT_RELOADED};
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::plans::spec::{Binary, Kind};
 use aegis_updates_model::released_text::{explain_code, has_cause, without_shared_cause};
 
-use super::totals;
+use super::{concerns, totals};
 use crate::commands::{drain, findings, status};
 
 /// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
@@ -29,8 +29,10 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let outcome_text = match plan.status {
         _ if is_ended_drain(plan) => match still_out(plan, summary) {
-            Some(text) => format!("The drain ended{took}, but {text}."),
-            None if summary.is_none() => format!("The drain ended{took}."),
+            Some(text) => format!("The drain ended{took}. {text}."),
+            None if summary.is_none_or(|it| is_in_later_plan(plan, it)) => {
+                format!("The drain ended{took}.")
+            }
             None => format!("Done{took}: {} back in rotation.", format_nodes(plan)),
         },
         PlanStatus::Completed => {
@@ -77,6 +79,12 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
             let rest = repeats.shorten_summary(&without_outcome(summary, plan));
             lines.push(String::new());
             lines.extend(status::screen(&rest, false));
+        } else {
+            let waits = summary.waits.iter().filter(|wait| concerns(wait, plan));
+            for wait in waits.filter(|wait| wait.code == UNIT_NOT_RELOADED) {
+                lines.push(String::new());
+                lines.extend(status::sentence(wait));
+            }
         }
     }
     status::keep_first_log(lines)
@@ -86,18 +94,28 @@ pub(super) fn is_ended_drain(plan: &Plan) -> bool {
     plan.kind == Kind::Drain && plan.status == PlanStatus::Completed
 }
 
+/// Whether an active plan has taken over the node of an ended drain.
+fn is_in_later_plan(plan: &Plan, summary: &Summary) -> bool {
+    let mut waits = summary.waits.iter().filter(|wait| concerns(wait, plan));
+    waits.any(|wait| ["drained", "host_working", "host_silent"].contains(&wait.code.as_str()))
+}
+
 /// Describes the node of an ended drain, if it is not in rotation. A drain also ends while its
 /// database is down or starting, and the node then returns later.
+///
+/// The node may also have returned and failed since, so the text states only the present.
 pub(super) fn still_out(plan: &Plan, summary: Option<&Summary>) -> Option<String> {
+    let summary = summary.filter(|it| is_ended_drain(plan) && !is_in_later_plan(plan, it))?;
     let was_drained = |state: &&NodeState| plan.nodes.iter().any(|node| node.node == state.node);
-    let mut states = summary?.nodes.iter().filter(was_drained);
+    let mut states = summary.nodes.iter().filter(was_drained);
     let state = states.find(|state| state.in_balancer != Some(true))?;
-    is_ended_drain(plan).then(|| {
-        format!(
-            "{} is not back in rotation yet. It returns once its database is healthy and its data \
-             has been checked",
-            state.node
-        )
+    let node = &state.node;
+    Some(match state.in_balancer {
+        Some(_) => format!(
+            "At present, {node} is out of rotation. It returns once its database is healthy and its \
+             data has been checked"
+        ),
+        None => format!("At present, the daemon on {node} is unreachable"),
     })
 }
 

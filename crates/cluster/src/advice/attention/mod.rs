@@ -22,7 +22,7 @@ use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::Kind;
 
-use self::nodes::{changed_settings, node_wait, observe_only_wait, settings_wait};
+use self::nodes::{changed_settings, node_wait, observe_only_wait, reload_waits, settings_wait};
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
 use self::versions::{failed_rollback_wait, mixed_versions_wait};
 use super::daemon_unit::name_shared_instances;
@@ -94,6 +94,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(super::clock::wait(state, view));
     waits.extend(new_release_wait(state, view));
     waits.extend(settings_wait(state, view));
+    waits.extend(reload_waits(state, view));
     waits.extend(observe_only_wait(state));
     waits.extend(super::scopes::waits(state));
     waits.extend(
@@ -118,7 +119,9 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     degraded::add_flags(state, view, &mut waits);
     outage::escalate_stuck_waits(view, &mut waits);
     waits.splice(0..0, outage::wait(state, view));
+    down_hosts::describe_late_samples(view, &mut waits);
     down_hosts::suggest_mark_down(state, view, &mut waits);
+    down_hosts::withhold_early_removal(state, view, &mut waits);
     name_shared_instances(state, &mut waits);
     waits.sort_by_key(|wait| wait.kind);
     waits

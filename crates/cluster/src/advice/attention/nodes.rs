@@ -153,6 +153,16 @@ pub(super) fn settings_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     should_report.then(|| wait_reasons::new_settings(&changed))
 }
 
+/// Reports the units whose edits systemd has not loaded.
+pub(super) fn reload_waits(state: &State, view: &ClusterView) -> Vec<Wait> {
+    let wait = |name| {
+        let unit = view.fresh_sample(name)?.remarks.unit_to_reload.as_ref()?;
+        let is_idle = state.active_plan_of(name).is_none();
+        is_idle.then(|| wait_reasons::unit_not_reloaded(name, unit))
+    };
+    state.nodes.keys().filter_map(wait).collect()
+}
+
 pub(super) fn changed_settings<'a>(
     state: &'a State,
     view: &'a ClusterView,

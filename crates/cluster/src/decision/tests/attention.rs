@@ -23,7 +23,9 @@ use crate::advice::hosts::host_working_wait;
 use crate::advice::quorum::no_quorum;
 use crate::advice::remedy::Remedy;
 use crate::advice::restores::diverged;
-use crate::advice::wait_reasons::{Wait, WaitKind, plan_detail, removed, two_nodes};
+use crate::advice::wait_reasons::{
+    Wait, WaitKind, observe_only, plan_detail, removed, two_nodes, with_outside_peers,
+};
 use crate::state_machine::commands::{Command, Tick};
 
 fn explain_waits(fixture: &Fixture) -> Vec<Wait> {
@@ -94,6 +96,77 @@ fn explain_shows_unreachable_duration_and_next_action() {
     assert_eq!((wait.for_ms, wait.left_ms), (Some(120_000), Some(180_000)));
     assert_eq!(wait.next.as_deref(), Some("the plan pauses"));
     assert!(commands(&wait).contains(&"aegis-updates cluster remove n2"));
+}
+
+#[test]
+fn arming_is_the_last_choice_while_peers_are_outside_the_cluster() {
+    let wait = with_outside_peers(observe_only(&["n1"]), &["10.0.0.2:9090".to_owned()]);
+    assert!(wait.detail.ends_with("10.0.0.2:9090"), "{wait:?}");
+    assert_eq!(commands(&wait)[0], "aegis-updates doctor");
+    let arm = wait.help.last().unwrap();
+    assert!(arm.when.starts_with("only if") && arm.command.ends_with("node arm n1"));
+}
+
+#[test]
+fn returned_daemon_is_not_called_unreachable_before_its_first_sample() {
+    let mut idle = Fixture::with_nodes(3);
+    idle.plan().status = Status::Cancelled;
+    for mut fixture in [idle, in_step(Step::Draining)] {
+        fixture.set_unreachable(2, 20_000);
+        fixture.host(2).is_connected = true;
+        let wait = single_wait(&fixture);
+        assert!(wait.detail.contains("n2 is running"), "{wait:?}");
+        let [command] = commands(&wait).try_into().unwrap();
+        assert!(command.starts_with("journalctl"), "{command}");
+    }
+}
+
+#[test]
+fn removal_is_suggested_only_once_it_would_be_accepted() {
+    let is_suggested = |fixture: &Fixture| {
+        let waits = explain_waits(fixture);
+        let mut all = waits.iter().flat_map(commands);
+        all.any(|it| it == "aegis-updates cluster remove n2")
+    };
+    let mut fixture = in_step(Step::Draining);
+    fixture.set_unreachable(2, 15_000);
+    assert!(!is_suggested(&fixture));
+    fixture.set_unreachable(2, 15_001);
+    assert!(is_suggested(&fixture));
+
+    // Without a plan, even a reachable node can be removed.
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().status = Status::Cancelled;
+    fixture.set_unreachable(2, 4_000);
+    assert!(is_suggested(&fixture));
+}
+
+#[test]
+fn unit_that_was_not_reloaded_is_reported_after_the_plan() {
+    let mut fixture = Fixture::with_nodes(3);
+    let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+        panic!("the host should have a recent sample");
+    };
+    std::sync::Arc::make_mut(sample).remarks.unit_to_reload = Some("aegis.service".to_owned());
+    let is_notice = |wait: &Wait| wait.code == "unit_not_reloaded";
+    assert!(!explain_waits(&fixture).iter().any(is_notice));
+
+    fixture.plan().status = Status::Cancelled;
+    let wait = single_wait(&fixture);
+    assert!(is_notice(&wait) && wait.kind == WaitKind::Offer, "{wait:?}");
+    assert_eq!(commands(&wait)[0], "systemctl daemon-reload");
+}
+
+#[test]
+fn drift_is_expected_only_until_the_plan_has_applied_it() {
+    let mut fixture = Fixture::with_nodes(3);
+    assert!(!fixture.plan().will_apply_drift(&name(2)));
+    fixture.plan().strategy.allow_drift = true;
+    fixture.mark_updated([3]);
+    let expected = [2, 3].map(|number| fixture.plan().will_apply_drift(&name(number)));
+    assert_eq!(expected, [true, false]);
+    fixture.begin_rollback();
+    assert!(!fixture.plan().will_apply_drift(&name(2)));
 }
 
 /// In a three-node cluster, the two remaining nodes have none to spare, so skipping would not help.

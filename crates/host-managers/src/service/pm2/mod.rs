@@ -299,6 +299,7 @@ impl ProcessEntry {
             state,
             program: None,
             unit_command: None,
+            unit_to_reload: None,
             request_mark: as_number(&created_at),
             auto_restart: autorestart,
             restart_delay: Duration::from_millis(
@@ -480,6 +481,7 @@ mod tests {
             "\"status\":\"online\",\"watch\":false,\"kill_timeout\":1600,\"restart_time\":4",
         );
         let expected = ServiceStatus {
+            unit_to_reload: None,
             request_mark: None,
             unit_command: None,
             pid: Some(7),

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_os::storage::files::{self, io_context};
 
 use super::{Properties, Systemd, run, systemctl};
-use crate::error::Error;
 use crate::service::change::ChangeError;
 
 #[derive(Clone, Copy)]
@@ -53,20 +52,18 @@ pub(super) fn write(path: &Path, text: &str) -> Result<(), files::Error> {
     files::write_durably(path, text.as_bytes(), 0o644)
 }
 
-impl Systemd {
-    async fn has_unloaded_edit(&self) -> Result<bool, Error> {
-        let loaded = self
-            .show(&self.unit, "NeedDaemonReload,DropInPaths")
-            .await?;
-        // An earlier attempt may have been killed before its reload.
-        let is_interrupted = [DropIn::Bind, DropIn::Stop]
-            .iter()
-            .any(|it| it.path(&self.unit).exists() != it.is_loaded(&self.unit, &loaded));
-        Ok(loaded.get("NeedDaemonReload") == "yes" && !is_interrupted)
-    }
+/// Whether an operator has edited the unit, and systemd has not loaded that. Blocking.
+pub(super) fn has_unloaded_edit(unit: &str, loaded: &Properties) -> bool {
+    // An earlier attempt may have been killed before its reload.
+    let is_interrupted = |it: &DropIn| it.path(unit).exists() != it.is_loaded(unit, loaded);
+    loaded.get("NeedDaemonReload") == "yes"
+        && ![DropIn::Bind, DropIn::Stop].iter().any(is_interrupted)
+}
 
+impl Systemd {
     pub(crate) async fn check_reloadable(&self) -> Result<(), ChangeError> {
-        if self.has_unloaded_edit().await? {
+        let loaded = self.show(&self.unit, "NeedDaemonReload,DropInPaths");
+        if has_unloaded_edit(&self.unit, &loaded.await?) {
             let unit = self.unit.clone();
             return Err(ChangeError::EditNotLoaded { unit });
         }

@@ -49,7 +49,7 @@ const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
     Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindPaths,BindReadOnlyPaths,DropInPaths,\
     ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop,KillSignal,\
-    ConditionResult,ConditionTimestampMonotonic";
+    ConditionResult,ConditionTimestampMonotonic,NeedDaemonReload";
 
 /// The output of `systemctl show`.
 struct Properties(BTreeMap<String, String>);
@@ -254,6 +254,7 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         auto_restart,
         restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
         drift: unsafe_restart.or_else(changes),
+        unit_to_reload: drop_in::has_unloaded_edit(unit, properties).then(|| unit.to_owned()),
         launch_inputs: processes.launch_inputs,
         stop_blocker,
         kills_early: false,
@@ -500,6 +501,16 @@ mod tests {
             ..UnitProcesses::default()
         };
         service_status("aegis.service", &Properties::parse(text), processes)
+    }
+
+    #[test]
+    fn unit_that_changed_on_disk_is_reported() {
+        let status = |extra: &str| direct_status(&format!("{ACTIVE}\n{extra}"), "/x/db --port 1");
+        assert_eq!(status("NeedDaemonReload=no").unit_to_reload, None);
+        assert!(status("NeedDaemonReload=yes").unit_to_reload.is_some());
+        // This tool has removed its drop-in, and is about to reload.
+        let own_edit = "NeedDaemonReload=yes\nDropInPaths=/run/x/zz-aegis-updates-stop.conf";
+        assert_eq!(status(own_edit).unit_to_reload, None);
     }
 
     #[test]

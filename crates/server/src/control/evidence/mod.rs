@@ -215,6 +215,9 @@ impl SampleStore {
             let (mut samples, now) = (self.lock(), Instant::now());
             samples_for_term(&mut samples, consensus.term, now)
                 .update_hosts(&mut hosts, state, now);
+            for (host, node) in hosts.values_mut().zip(state.nodes.values()) {
+                host.is_connected = counts_for_quorum(consensus, node.member.0);
+            }
         } else {
             hosts.clear()
         }
@@ -320,6 +323,7 @@ impl TermSamples {
         Host {
             liveness,
             unreachable_for: age,
+            is_connected: false,
             unhealthy_for: record.unhealthy_since.map(|at| Millis(millis(since(at)))),
             probe_result: record
                 .last_probe

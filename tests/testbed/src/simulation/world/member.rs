@@ -235,6 +235,7 @@ impl LeaderState {
             .map_or(self.since_ms, |(time_ms, _)| *time_ms);
         HostView {
             disk_fault: None,
+            is_connected: false,
             liveness: host_liveness,
             unreachable_for: age_of(last_sample_ms),
             unhealthy_for: record.unhealthy_since_ms.map(age_of),

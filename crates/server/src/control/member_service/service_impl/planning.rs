@@ -48,7 +48,15 @@ impl PlanningService for MemberService {
             let response = self
                 .call_leader(wire::EXPLAIN, &(), handle_locally, within)
                 .await;
-            response.map_err(to_unavailable)
+            let mut waits = response.map_err(to_unavailable)?;
+            let is_offer_to_arm =
+                |wait: &&mut Wait| wait.code == advice::wait_reasons::OBSERVE_ONLY;
+            if let Some(wait) = waits.iter_mut().find(is_offer_to_arm)
+                && let peers @ [_, ..] = &self.find_outside_peers().await[..]
+            {
+                *wait = advice::wait_reasons::with_outside_peers(wait.clone(), peers);
+            }
+            Ok(waits)
         })
     }
 
