@@ -143,6 +143,8 @@ fn deploy_directory_is_kept_and_a_start_of_another_file_is_refused() {
     host.run(
         "dpkg --force-unsafe-io --no-triggers --purge aegis-updates > output 2>&1; cat output
         grep -qF /etc/systemd/system/a.service.d/zz-aegis-updates-bind.conf output; [ ! -e /etc/systemd/system/b.service.d ]
+        [ $(grep -c 'check-version.sh .* && rm ' output) = 2 ]; grep -o 'bash /opt/aegis-updates/check-version.sh .*' output > steps
+        while read -r step; do if bash -c \"$step\"; then exit 1; fi; done < steps
         systemctl restart a; within 20 serves 1.1.0",
     );
 }

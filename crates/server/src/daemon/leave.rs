@@ -170,10 +170,9 @@ pub fn describe_steps<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Option<S
     steps.sort_by_key(|step| match step {
         Step::Unlock(_) => 0,
         Step::Start(_) => 1,
-        Step::CheckShared { .. } => 2,
-        Step::KeepLink => 4,
-        Step::DeleteCopy(_) => 5,
-        _ => 3,
+        Step::KeepLink => 3,
+        Step::DeleteCopy(_) => 4,
+        _ => 2,
     });
     let steps = Vec::from_iter(steps.iter().map(ToString::to_string));
     let mut text = "To manage the database by hand again:".to_owned();

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_os::installation::install::{Install, resolve};
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::system::shell::shell_quote;
-use aegis_updates_model::base::digest::Digest;
 
 use super::advice::shell_prefix;
 use super::ecosystem::{self, EcosystemFile, Evaluation};
@@ -34,8 +33,6 @@ pub struct Recreation {
     script: Option<PathBuf>,
     /// The binary that `script` must equal, because another version would start without data checks.
     binary: Option<PathBuf>,
-    /// A binary that may be older than the node's, with the digest that it must no longer have.
-    outdated: Option<(PathBuf, Digest)>,
     /// The stored variables that the file takes from the shell.
     inherited: Vec<String>,
     /// PM2 lets the database save its data at a stop.
@@ -97,7 +94,6 @@ impl Recreation {
             env: env.map(str::to_owned),
             script,
             binary: stored_path("pm_exec_path").filter(|_| stored.is_direct),
-            outdated: None,
             file: path,
         }
     }
@@ -120,7 +116,6 @@ impl Recreation {
                 inherited: Vec::new(),
                 stops_safely: false,
                 binary: None,
-                outdated: None,
             };
         };
         let evaluation = match &file {
@@ -146,12 +141,6 @@ impl Recreation {
         self.script.as_deref().filter(|it| it.is_absolute())
     }
 
-    /// Makes the command refuse until `binary` no longer has this digest. The shell cannot compare
-    /// versions, and an older binary can lose the node's data.
-    pub(crate) fn require_upgrade(&mut self, binary: PathBuf, digest: Digest) {
-        self.outdated = Some((binary, digest));
-    }
-
     /// Returns what the operator must supply, as words that follow "run".
     pub fn conditions(&self) -> String {
         match (&self.directory, self.inherited.join(", ").as_str()) {
@@ -173,12 +162,6 @@ impl fmt::Display for Recreation {
             (Some(script), _) => format!(" && test -x {}", quote(script)),
             (None, _) => format!(" && {FILE_CHECK} {name}"),
         };
-        if let Some((binary, digest)) = &self.outdated {
-            check += &format!(
-                r#" && if sha256sum {} | grep -q {digest}; then echo "Upgrade the shared binary first." >&2; false; fi"#,
-                quote(binary)
-            );
-        }
         for name in &self.inherited {
             // The trace must not show the value.
             check += &format!(" && printenv {name} >/dev/null");
@@ -210,52 +193,5 @@ impl fmt::Display for Recreation {
             ),
             shell_quote(&steps)
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-    use std::os::unix::fs::symlink;
-    use std::process::Command;
-
-    use super::*;
-
-    #[test]
-    fn command_refuses_until_the_shared_binary_is_replaced() {
-        let directory = tempfile::tempdir().unwrap();
-        let root = directory.path();
-        let shared = root.join("shared binary");
-        // This `pm2` prints its arguments.
-        symlink("/bin/echo", root.join("pm2")).unwrap();
-        let mut command = Recreation {
-            app: App {
-                name: "db".to_owned(),
-                home: root.into(),
-            },
-            file: None,
-            directory: None,
-            env: Some(String::new()),
-            script: Some("/bin/sh".into()),
-            binary: None,
-            outdated: None,
-            inherited: Vec::new(),
-            stops_safely: false,
-        };
-        command.require_upgrade(shared.clone(), Digest::of(b"old"));
-        // The words before `sh` change the user, which only root may do.
-        let text = command.to_string();
-        let steps = text.split_once(" sh -xc ").unwrap().1;
-        for (content, is_accepted) in [("old", false), ("new", true)] {
-            fs::write(&shared, content).unwrap();
-            let output = Command::new("/bin/sh")
-                .args(["-c", &format!("sh -c {steps}")])
-                .env("file", &shared)
-                .env("PATH", format!("{}:/usr/bin:/bin", root.display()))
-                .output()
-                .unwrap();
-            assert_eq!(output.status.success(), is_accepted, "{output:?}");
-            assert_eq!(output.stdout.is_empty(), !is_accepted, "{output:?}");
-        }
     }
 }

@@ -3,6 +3,8 @@
 //! It restarts nothing, and changes only what makes no difference to the next start. The rest is
 //! returned as steps, after which an upgrade by hand works as it did before the adoption.
 
+mod version_check;
+
 use std::fmt;
 use std::path::{Path, PathBuf};
 
@@ -13,6 +15,7 @@ use aegis_updates_host_os::storage::digests::DigestCache;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::system::shell::shell_quote;
 
+pub use self::version_check::VersionCheck;
 use crate::service::change::ChangeError;
 use crate::service::detect::{DetectedManager, detect_manager};
 use crate::service::pm2::ecosystem::EcosystemFile;
@@ -28,19 +31,15 @@ pub enum Step {
     Unlock(PathBuf),
     /// Holds the command.
     Start(String),
-    CheckShared {
-        own: PathBuf,
-        shared: PathBuf,
-    },
-    RemoveBind(PathBuf),
-    RemoveProgram(PathBuf),
+    RemoveBind(PathBuf, VersionCheck),
+    RemoveProgram(PathBuf, VersionCheck),
     EditUnit {
         unit: String,
-        shared: PathBuf,
+        check: VersionCheck,
     },
     RecreateApplication {
         command: Box<Recreation>,
-        shared: PathBuf,
+        check: VersionCheck,
     },
     ResetKillTimeout(Box<Recreation>),
     KeepLink,
@@ -71,22 +70,26 @@ pub async fn run(
     let Some(shared) = install.shared() else {
         return Ok(steps);
     };
-    let is_equal = is_one_binary(&own, shared, &processes);
-    let can_use_shared = is_equal && !is_locked;
+    let can_use_shared = is_one_binary(&own, shared, &processes) && !is_locked;
+    let mut check = VersionCheck {
+        script: version_check::SCRIPT_PATH.into(),
+        shared: shared.into(),
+        own: own.clone(),
+    };
     let moves = match service {
         Relocation::Systemd { unit } => {
             let systemd = Systemd::new(&unit);
             if can_use_shared {
                 systemd.remove(DropIn::Bind).await?;
             }
-            unit_steps(systemd.unit, install, shared)
+            unit_steps(systemd.unit, install, &check)
         }
         Relocation::Pm2 { name, home } => {
             let app = App { name, home };
             // If PM2 is not running or its list cannot be edited, it may still name the copy.
             let loaded = saved_entry::restore(&app, install).await.ok();
             let names_copy = !loaded.as_ref().is_some_and(|it| it.starts_shared(install));
-            let mut command = Box::new(Recreation::for_upgrade(app, ecosystem, install).await);
+            let command = Box::new(Recreation::for_upgrade(app, ecosystem, install).await);
             // The file's path can lead through a link that the operator moves to each release.
             let declared = command.script().filter(|it| install.is_shared(it));
             let target = declared.unwrap_or(shared).to_owned();
@@ -99,16 +102,16 @@ pub async fn run(
                 steps.push(Step::KeepLink);
                 return Ok(steps);
             }
-            if !is_equal && let Ok(digest) = DigestCache::default().hash_path(shared) {
-                command.require_upgrade(target, digest);
-            }
-            let shared = shared.into();
-            Vec::from_iter(names_copy.then_some(Step::RecreateApplication { command, shared }))
+            check.shared = target;
+            let check = check.clone();
+            Vec::from_iter(names_copy.then_some(Step::RecreateApplication { command, check }))
         }
     };
-    if !is_equal && !moves.is_empty() {
-        let (own, shared) = (own.clone(), shared.into());
-        steps.push(Step::CheckShared { own, shared });
+    // Without the script, the steps fail at their start.
+    if !moves.is_empty()
+        && let Err(error) = check.install()
+    {
+        tracing::warn!(%error, "cannot write {}", check.script.display());
     }
     steps.extend(moves);
     steps.push(Step::DeleteCopy(own));
@@ -159,14 +162,15 @@ fn start_command(service: &Relocation) -> String {
     }
 }
 
-fn unit_steps(unit: String, install: &Install, shared: &Path) -> Vec<Step> {
+fn unit_steps(unit: String, install: &Install, check: &VersionCheck) -> Vec<Step> {
     let existing = |drop_in: DropIn| Some(drop_in.path(&unit)).filter(|path| path.exists());
-    let mut steps = Vec::from_iter(existing(DropIn::Bind).map(Step::RemoveBind));
+    let bind = existing(DropIn::Bind).map(|path| Step::RemoveBind(path, check.clone()));
+    let mut steps = Vec::from_iter(bind);
     if let Some(path) = existing(DropIn::Program) {
-        steps.push(Step::RemoveProgram(path));
+        steps.push(Step::RemoveProgram(path, check.clone()));
     } else if program::query(&unit).is_some_and(|it| install.is_own(&it)) {
-        let shared = shared.into();
-        steps.push(Step::EditUnit { unit, shared });
+        let check = check.clone();
+        steps.push(Step::EditUnit { unit, check });
     }
     steps
 }
@@ -182,35 +186,28 @@ impl fmt::Display for Step {
                 quote(own)
             ),
             Self::Start(command) => write!(f, "If the database is not running, start it:\n  {command}"),
-            Self::CheckShared { own, shared } => write!(
+            Self::RemoveBind(path, check) => write!(
                 f,
-                "{} differs from this node's binary, {}. Make sure that it is the same version or a newer one, because \
-                 an older one can lose data.",
-                shared.display(),
-                own.display()
-            ),
-            Self::RemoveBind(path) => write!(
-                f,
-                "Let the unit start the shared binary again:\n  rm {} && systemctl daemon-reload",
+                "Let the unit start the shared binary again:\n  {check} && rm {} && systemctl daemon-reload",
                 quote(path)
             ),
-            Self::RemoveProgram(path) => write!(
+            Self::RemoveProgram(path, check) => write!(
                 f,
                 "A drop-in overrides the unit's ExecStart=. Copy any arguments that you changed there to the unit, \
-                 and remove it:\n  rm {} && systemctl daemon-reload",
+                 and remove it:\n  {check} && rm {} && systemctl daemon-reload",
                 quote(path)
             ),
-            Self::EditUnit { unit, shared } => write!(
+            Self::EditUnit { unit, check } => write!(
                 f,
-                "Set the program in ExecStart= of {unit} to {}, and run `systemctl daemon-reload`.",
-                shared.display()
+                "If this check passes, set the program in ExecStart= of {unit} to {}, and run `systemctl daemon-reload`:\n  {check}",
+                check.shared.display()
             ),
-            Self::RecreateApplication { command, shared } => write!(
+            Self::RecreateApplication { command, check } => write!(
                 f,
                 "PM2 starts this node's private copy. At your next upgrade of {}, run this{} instead of `pm2 restart`. \
                  Without its `pm2 save`, a reboot starts the old copy on the new data. Save the secrets first: any restart or \
-                 reboot can now erase the vault.\n  {command}",
-                shared.display(),
+                 reboot can now erase the vault.\n  {check} && {command}",
+                check.shared.display(),
                 command.conditions()
             ),
             Self::ResetKillTimeout(command) => write!(
