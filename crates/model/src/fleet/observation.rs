@@ -85,7 +85,8 @@ pub enum Report {
     Noticed(Notice),
     /// How clients' statements fare on the release. Needs cluster version 5.
     Statements(Judgement),
-    /// The rollback succeeded only without the host's firewall rules. Needs cluster version 6.
+    /// The rollback has shown that the host caused the failure: it succeeded only without the host's
+    /// firewall rules, or the previous binary failed to start too. Needs cluster version 6.
     SteppedAside,
 }
 

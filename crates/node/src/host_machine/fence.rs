@@ -2,6 +2,7 @@
 //! `docs/internals/invariants.md`).
 
 use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::Report;
 use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::progress::Step;
@@ -17,6 +18,8 @@ use super::{probes, reports, swap, work};
 const ROLLBACK_WAIT_MS: u64 = 5_000;
 const STEPPED_ASIDE: &str = "the previous binary started only without the firewall rules of \
     aegis-updates, so they caused the failure, and not the release. See docs/reference/clients.md";
+const FAILS_ALIKE: &str = "the previous binary does not start on its own files either, so the cause \
+    is on this host, and not in the release";
 
 /// A rollback's last attempt, which starts the database without the firewall rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,25 +48,33 @@ impl Host {
     }
 }
 
-/// Schedules the last attempt instead of this failure, if the rules may have caused it.
-pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) -> Option<Flow> {
-    let (ledger, work) = (&*context.ledger, context.work()?);
-    let has_not_started = match (step, class) {
+/// Whether this failure means that the binary has failed to start, or keeps exiting.
+fn has_not_started(context: &StepContext, work: &Work, step: Step, class: Class) -> bool {
+    match (step, class) {
         (Step::Restarting, Class::LauncherActivationFailed) => {
             RestartPart::from(work.part) == RestartPart::Start
                 && work.failure.as_ref().is_some_and(|it| !it.is_refusal)
         }
         // A process that is only slow would also recover with the rules.
         (Step::Verifying, Class::HealthGateFailed) => {
-            let (memory, probe) = (&context.memory, context.memory.probe.as_ref()?);
+            let memory = &context.memory;
+            let Some(probe) = &memory.probe else {
+                return false;
+            };
             let was_restarted = memory
                 .restart_count_baseline
                 .is_some_and(|it| probe.manager.restarts > it);
-            ledger.missing_data.is_none()
+            context.ledger.missing_data.is_none()
                 && (probe.is_down() || was_restarted || memory.has_crashed(probe))
         }
         _ => false,
-    };
+    }
+}
+
+/// Schedules the last attempt instead of this failure, if the rules may have caused it.
+pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) -> Option<Flow> {
+    let (ledger, work) = (&*context.ledger, context.work()?);
+    let has_not_started = has_not_started(context, work, step, class);
     let may_step_aside = work.protection.is_some_and(|it| it.may_step_aside)
         && work.last_attempt.is_none()
         && !work.intent.hard_fork
@@ -97,9 +108,30 @@ pub(super) fn last_attempt_started(context: &mut StepContext) {
     context.memory.first_exit_ms = None;
 }
 
+/// Spares a release that has failed to start if its rollback ends in the same way (R14). On files that
+/// the release may have changed, the previous binary's failure would be no evidence.
+pub(super) fn compare_failed_starts(context: &mut StepContext, step: Step, class: Class) {
+    let Some(work) = context.work() else {
+        return;
+    };
+    let has_failed = (has_not_started(context, work, step, class) || work.last_attempt.is_some())
+        && work.failure.as_ref().is_none_or(|it| !it.is_own);
+    let plan = Some(work.intent.plan).filter(|_| has_failed && !work.intent.restart);
+    let has_own_files = work.protection.is_some_and(|it| it.may_step_aside);
+    if !matches!(work.intent.goal, Goal::Rollback { .. }) {
+        context.memory.failed_start_in = plan;
+    } else if has_own_files && plan.is_some() && plan == context.memory.failed_start_in {
+        spare_release(context, FAILS_ALIKE);
+    }
+}
+
 /// Reports that the database has recovered once the rules were gone.
 pub(super) fn report_own_fault(context: &mut StepContext) {
-    let findings = vec![NodeFinding::notice(STEPPED_ASIDE)];
+    spare_release(context, STEPPED_ASIDE);
+}
+
+fn spare_release(context: &mut StepContext, why: &'static str) {
+    let findings = vec![NodeFinding::notice(why)];
     reports::report(context, Report::data(findings, false));
     let applied = context.memory.applied.as_ref();
     if applied.is_some_and(|it| it.can_report_own_fault) {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::Generation;
+use aegis_updates_model::base::ids::{Generation, PlanId};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::progress::Step;
@@ -88,6 +88,8 @@ pub struct Memory {
     pub restarted_for: Option<Generation>,
     /// The generation whose failed rollback this daemon has tried to undo.
     pub fallback_for: Option<Generation>,
+    /// The plan whose release has failed to start on this host.
+    pub failed_start_in: Option<PlanId>,
     /// The data checks have allowed the restore of an earlier binary outside a plan.
     pub is_restore_protected: bool,
     /// That binary did not start, so its next attempt is made without the firewall rules.

@@ -27,7 +27,7 @@ const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
 /// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
 /// retries a skipped undrain later.
 const TRIES_MAX: u32 = 3;
-/// How long a failed node must be healthy before it returns to rotation while its plan is active.
+/// How long a failed node stays out of rotation while its plan is active.
 /// The leader may be about to roll it back, and it must not serve clients in between.
 const ROLLBACK_GRACE: Millis = RECONNECT_GRACE;
 
@@ -222,7 +222,11 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
         };
         work.past_commit_point && matches!(answer, Some(IntentResult::Failed { .. }))
     });
-    let healthy_from_ms = context.memory.healthy_since_ms.unwrap_or(context.now.ms);
+    // A database that came back unaided may fail again, so it must also stay healthy for that long.
+    let healthy_from_ms = match probe.manager.started_on_request {
+        true => context.memory.started_ms,
+        false => context.memory.healthy_since_ms.unwrap_or(context.now.ms),
+    };
     let answered_at_ms = context.work().map_or(0, |work| work.since_ms);
     if update_failed
         && permits::is_plan_active(context)

@@ -267,6 +267,7 @@ pub(super) fn fail(
     if let Some(flow) = fence::step_aside(context, step, class) {
         return flow;
     }
+    fence::compare_failed_starts(context, step, class);
     let (mut detail, mut reported) = (detail.into(), class);
     if let Some((settings, class)) = suspect_settings(context, class) {
         (detail, reported) = (format!("{detail}; {settings}"), class);

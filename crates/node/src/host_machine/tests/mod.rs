@@ -23,6 +23,7 @@ mod revert;
 
 mod crashes;
 
+mod failed_starts;
 mod isolation;
 mod lost_probes;
 mod own_trouble;

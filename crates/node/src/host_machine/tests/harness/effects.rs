@@ -33,7 +33,7 @@ impl Harness {
             Effect::Data(DataEffect::Rehearse(task)) => self.rehearsed = Some(task),
             Effect::Data(DataEffect::Protect(_)) => {
                 let protection = Protection {
-                    may_step_aside: false,
+                    may_step_aside: self.restores_own_files,
                     comparison_due: true,
                     stays_down: false,
                     holds_writes: true,

@@ -148,6 +148,8 @@ pub(crate) struct Harness {
     /// The binaries whose data was copied between a stop and a start.
     pub data_copies: Vec<Digest>,
     pub rehearsed: Option<DataTask>,
+    /// The data checks give the next binary its own files back.
+    pub restores_own_files: bool,
     /// Whether the latest stop asked for the database to stay down.
     stays_down: bool,
     /// New intents belong to a restart plan.
@@ -225,6 +227,7 @@ impl Harness {
             start_count: 0,
             backed_up: None,
             rehearsed: None,
+            restores_own_files: false,
             data_copies: Vec::new(),
             stays_down: false,
             is_restart_plan: false,
