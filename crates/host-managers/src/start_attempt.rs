@@ -1,9 +1,11 @@
 //! Decides what to do while an external process manager has not produced a database process.
 //!
-//! A binary that exits at once is gone before any query finds it. Only the service's state and its
-//! restart count distinguish that from a slow start.
+//! A binary that exits at once is gone before any query finds it. Only the service's state, its
+//! restart count and the children of its wrapper distinguish that from a slow start.
 
 use std::time::Duration;
+
+use aegis_updates_host_os::process::identity::ProcessIdentity;
 
 use crate::service::backend::{ServiceState, ServiceStatus};
 
@@ -34,11 +36,18 @@ pub(crate) struct StartAttempt {
     requested_at: Option<Duration>,
     /// The lowest restart count so far. A start request resets systemd's count.
     lowest_count: Option<u64>,
+    /// The database processes that a wrapper has started.
+    children: Vec<ProcessIdentity>,
 }
 
 impl StartAttempt {
     pub(crate) const fn record_request(&mut self, now: Duration) {
         self.requested_at = Some(now);
+    }
+
+    pub(crate) fn record_children(&mut self, seen: Vec<ProcessIdentity>) {
+        self.children.extend(seen);
+        self.children.dedup();
     }
 
     /// A query can take seconds, so `status` may be as old as `queried_at`.
@@ -53,7 +62,8 @@ impl StartAttempt {
         self.lowest_count = Some(lowest_count);
         let is_grace_over = queried_at >= self.requested_at.unwrap_or_default() + EXIT_GRACE;
         // PM2 restarts without a delay, so it reports a crash loop as up.
-        if count - lowest_count >= RESTARTS_MAX && is_grace_over && !status.is_start_pending {
+        let restarts = (count - lowest_count).max(self.children.len() as u64);
+        if restarts >= RESTARTS_MAX && is_grace_over && !status.is_start_pending {
             return Decision::Exits;
         }
         match (status.state, self.requested_at) {

@@ -22,6 +22,7 @@ mod stop_plan;
 mod stop_record;
 #[cfg(test)]
 mod tests;
+mod wrapper_watch;
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};

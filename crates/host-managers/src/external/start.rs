@@ -3,7 +3,7 @@
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use tokio::time::{Instant, sleep};
 
-use super::{ExternalManager, POLL_INTERVAL};
+use super::{ExternalManager, POLL_INTERVAL, wrapper_watch};
 use crate::error::Error;
 use crate::service::backend::ServiceStatus;
 use crate::start_attempt::{Decision, StartAttempt};
@@ -31,7 +31,14 @@ impl ExternalManager {
                     let queried_at = began.elapsed();
                     let status = self.refresh_status().await?;
                     match attempt.decide(&status, queried_at, began.elapsed()) {
-                        Decision::Wait => {}
+                        Decision::Wait => {
+                            if let Some(wrapper) = status.pid {
+                                let programs = self.install.executable_paths();
+                                let seen = wrapper_watch::watch(wrapper, programs, POLL_INTERVAL);
+                                attempt.record_children(seen.await);
+                                continue;
+                            }
+                        }
                         Decision::RequestStart if self.restart_changed(&status).await? => {}
                         Decision::RequestStart => {
                             self.backend.start(status.state).await?;

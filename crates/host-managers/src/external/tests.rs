@@ -1,6 +1,7 @@
 //! Tests `ExternalManager` with a fake service and with real processes.
 
 use std::os::unix::process::ExitStatusExt as _;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 use aegis_updates_host_os::process::own_process::passed_in_own_process;
 use tokio::process::Command;
@@ -60,6 +61,8 @@ struct FakeService {
     /// The results of the next queries. The last one repeats.
     states: Mutex<Vec<ServiceState>>,
     query_time: Duration,
+    wrapper: Option<u32>,
+    queries: AtomicU32,
 }
 
 impl FakeService {
@@ -67,6 +70,8 @@ impl FakeService {
         Self {
             states: vec![ServiceState::Stopped].into(),
             query_time: Duration::ZERO,
+            wrapper: None,
+            queries: AtomicU32::default(),
         }
     }
 }
@@ -87,7 +92,15 @@ impl ServiceBackend for FakeService {
         } else {
             states[0]
         };
-        let status = ServiceStatus::new(state);
+        // A search for the process precedes each decision. It gets no PID, as if it had missed every child.
+        let is_search = self
+            .queries
+            .fetch_add(1, Ordering::Relaxed)
+            .is_multiple_of(2);
+        let status = ServiceStatus {
+            pid: self.wrapper.filter(|_| !is_search),
+            ..ServiceStatus::new(state)
+        };
         Box::pin(async move {
             sleep(self.query_time).await;
             Ok(status)
@@ -143,6 +156,8 @@ async fn slow_query_does_not_cause_a_second_restart() {
     let service = FakeService {
         states: vec![AwaitingRestart, AwaitingRestart, Up].into(),
         query_time: AUTO_RESTART_TIMEOUT,
+        wrapper: None,
+        queries: AtomicU32::default(),
     };
     let manager = ExternalManager::new(service, directory.path().join("db"), directory.path());
     // The service panics on a start request.
@@ -157,6 +172,8 @@ async fn slow_manager_is_blamed_for_a_start_timeout() {
     let service = FakeService {
         states: vec![ServiceState::Up].into(),
         query_time: Duration::from_secs(13),
+        wrapper: None,
+        queries: AtomicU32::default(),
     };
     let manager = ExternalManager::new(service, directory.path().join("db"), directory.path());
     let start = timeout(Duration::from_secs(10), manager.wait_for_start());
@@ -166,6 +183,31 @@ async fn slow_manager_is_blamed_for_a_start_timeout() {
     assert!(cause.contains("process manager is slow"), "{cause}");
     manager.query_time.measure(async {}).await;
     assert!(!manager.is_preparing_start());
+}
+
+#[tokio::test]
+async fn wrapper_that_restarts_a_failing_database_fails_the_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let binary = directory.path().canonicalize().unwrap().join("db");
+    let wrapper = Command::new("sh")
+        .args([
+            "-c",
+            r#"cp /bin/sleep "$0"; while :; do "$0" 0.005; sleep 0.1; done"#,
+        ])
+        .arg(&binary)
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let service = FakeService {
+        states: vec![ServiceState::Up].into(),
+        query_time: Duration::ZERO,
+        wrapper: wrapper.id(),
+        queries: AtomicU32::default(),
+    };
+    let manager = ExternalManager::new(service, binary, directory.path());
+    let failure = timeout(Duration::from_secs(60), manager.wait_for_start()).await;
+    let failure = failure.unwrap().unwrap_err().to_string();
+    assert!(failure.contains("it exits at once"), "{failure}");
 }
 
 #[tokio::test]

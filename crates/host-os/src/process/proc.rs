@@ -199,6 +199,23 @@ pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
     })
 }
 
+/// Returns the process's children, their children and so on. Unlike `process_trees`, it reads only
+/// their own files, but it can miss a child, and finds none without `CONFIG_PROC_CHILDREN`.
+pub fn descendants(pid: u32) -> Vec<u32> {
+    let children = |pid: &u32| {
+        let tasks = i32::try_from(*pid)
+            .ok()
+            .and_then(|it| Process::new(it).ok()?.tasks().ok());
+        let tasks = tasks.into_iter().flatten().flatten();
+        Vec::from_iter(tasks.flat_map(|it| it.children().unwrap_or_default()))
+    };
+    let next_level = |level: &Vec<u32>| {
+        Some(Vec::from_iter(level.iter().flat_map(children))).filter(|it| !it.is_empty())
+    };
+    let levels = std::iter::successors(Some(vec![pid]), next_level);
+    levels.skip(1).take(DEPTH_MAX).flatten().collect()
+}
+
 /// Returns the running processes among `roots`, and their descendants.
 pub fn process_trees(roots: &[u32]) -> io::Result<Vec<u32>> {
     let mut pids = processes()?;
