@@ -6,10 +6,11 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aegis_updates_host_managers::{ExternalManager, Pm2, ProcessManager as _};
+use aegis_updates_host_managers::{ExternalManager, Pm2, ProcessManager as _, StopMethod};
 use aegis_updates_host_os::installation::install::Install;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::settings::Edit;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::programs::run_checked;
 use aegis_updates_testbed::support::wait::wait_until;
@@ -167,4 +168,65 @@ async fn stops_outlast_the_kill_timeout_and_keep_it() {
             app["name"]
         );
     }
+}
+
+#[tokio::test]
+#[ignore = "needs PM2: cargo xtask test --real"]
+async fn edit_after_a_stop_hook_leaves_no_kill_timeout_in_the_environment() {
+    let daemon = Daemon::new();
+    let binary = daemon.path("db");
+    let app = json!({
+        "name": "db", "script": binary, "args": "db.sh", "interpreter": "none",
+        "kill_timeout": KILL_TIMEOUT.parse::<u64>().unwrap(),
+    });
+    fs::write(
+        daemon.path("apps.json"),
+        json!({ "apps": [app] }).to_string(),
+    )
+    .unwrap();
+    run_checked(daemon.command().args(["start", "apps.json"]));
+    let hook = ["sh", "-c", r#"kill "$(cat "$NODE"/pids/db-0.pid)""#];
+    let method = StopMethod {
+        command: hook.map(str::to_owned).into(),
+        node: daemon.path("pm2").display().to_string(),
+        ..StopMethod::default()
+    };
+    let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
+    let manager = ExternalManager::new(backend, &binary, &daemon.path("")).with_stop_method(method);
+    for stays_down in [false, true] {
+        let value = stays_down.to_string();
+        let mut edit = Edit::default();
+        edit.variables
+            .insert("EDITED".to_owned(), Some(value.clone()));
+        manager.set_edit(edit);
+        daemon.restart(&manager, &binary, stays_down).await;
+        let list = daemon.command().arg("jlist").output().unwrap().stdout;
+        let list: Value = serde_json::from_slice(&list).unwrap();
+        let variables = &list[0]["pm2_env"]["env"];
+        assert_eq!(variables["EDITED"], value);
+        assert_eq!(variables.get("kill_timeout"), None);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PM2: cargo xtask test --real"]
+async fn boot_warning_follows_the_saved_list() {
+    let daemon = Daemon::new();
+    let binary = daemon.path("db");
+    let app = json!({"name": "db", "script": binary, "args": "db.sh", "interpreter": "none"});
+    fs::write(
+        daemon.path("apps.json"),
+        json!({ "apps": [app] }).to_string(),
+    )
+    .unwrap();
+    run_checked(daemon.command().args(["start", "apps.json"]));
+    let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
+    let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
+    manager.find_process().await.unwrap().unwrap();
+    assert!(manager.boot_warning().await.unwrap().contains("omits"));
+    run_checked(daemon.command().arg("save"));
+    assert_eq!(manager.boot_warning().await, None);
+    let stopped = r#"[{"name": "db", "status": "stopped"}]"#;
+    fs::write(daemon.path("pm2/dump.pm2"), stopped).unwrap();
+    assert!(manager.boot_warning().await.unwrap().contains("as stopped"));
 }

@@ -113,6 +113,11 @@ pub trait ProcessManager: Send + Sync + 'static {
         Box::pin(async { None })
     }
 
+    /// Returns a warning if the database runs, but a reboot may leave it down. Called every second.
+    fn boot_warning(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async { None })
+    }
+
     /// Passes on the known digest of the installed file, so that a manager which verifies the
     /// binary before a start does not hash it again while the database is down.
     fn set_installed_digest(&self, _installed: Option<KnownDigest>) {}

@@ -6,6 +6,7 @@
 //! Start reading at `attention::explain`.
 
 pub mod attention;
+mod boot_warnings;
 mod clock;
 pub mod daemon_unit;
 pub(crate) mod data_advice;

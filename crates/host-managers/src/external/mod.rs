@@ -170,6 +170,10 @@ impl ProcessManager for ExternalManager {
         Box::pin(self.find_unsaved_start())
     }
 
+    fn boot_warning(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move { self.backend.boot_warning(self.cached_process()?).await })
+    }
+
     fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             match self.refresh_status().await?.stop_blocker {

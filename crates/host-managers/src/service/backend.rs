@@ -100,6 +100,11 @@ pub trait ServiceBackend: Send + Sync + 'static {
         Box::pin(async { None })
     }
 
+    /// See `ProcessManager::boot_warning`.
+    fn boot_warning(&self, _process: ProcessIdentity) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async { None })
+    }
+
     /// See `ProcessManager::declared`.
     fn declared<'a>(
         &'a self,

@@ -108,6 +108,8 @@ pub struct Executor {
     service_lock: Mutex<()>,
     /// See `Remarks::has_saved_list_edit`.
     has_saved_list_edit: AtomicBool,
+    /// See `Remarks::boot_warning`.
+    boot_warning: watch::Sender<Option<String>>,
     /// Held while the units that depend on the database are stopped or started.
     dependents_lock: Mutex<()>,
     follower: Option<shared_binary::Follower>,
@@ -166,6 +168,7 @@ impl Executor {
             latest: watch::Sender::default(),
             service_lock: Mutex::default(),
             has_saved_list_edit: AtomicBool::new(false),
+            boot_warning: watch::Sender::default(),
             dependents_lock: Mutex::default(),
             follower: None,
             watches_statements: false,
@@ -442,6 +445,8 @@ impl HostEffects for Executor {
 
     fn maintain_service(&self) -> BoxFuture<'_, Result<(), Unknown>> {
         Box::pin(async move {
+            self.boot_warning
+                .send_replace(self.process.boot_warning().await);
             let followed = self.follow_shared().await;
             followed.and(self.clean_up_service().await)
         })

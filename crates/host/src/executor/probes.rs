@@ -313,6 +313,7 @@ impl Executor {
                     .as_ref()
                     .map(|it| it.fence.skips_balancer_waits()),
                 has_saved_list_edit: Some(self.has_saved_list_edit.load(Ordering::Relaxed)),
+                boot_warning: self.boot_warning.borrow().clone(),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
                 data: data.unwrap_or_default(),

@@ -136,6 +136,8 @@ pub struct Remarks {
     /// Whether PM2's saved list names the node's private copy, while PM2 itself starts the shared file.
     /// The host undoes that within seconds of a plan's end. Null from an older daemon.
     pub has_saved_list_edit: Option<bool>,
+    /// Why a reboot may leave the running database down, with the remedy. Null from an older daemon.
+    pub boot_warning: Option<String>,
     /// The addresses in the running Aegis server's `--peers`. Null if none is running, and from an older daemon.
     pub peers: Option<Vec<String>>,
     /// Whether a rehearsal is running now.

@@ -2,7 +2,7 @@
 
 use aegis_updates_host_database::adapter::Adapter;
 use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_managers::service::pm2::{App, BootRisk, boot_risk, pm2_shell_command};
+use aegis_updates_host_managers::service::pm2::{self, App};
 use aegis_updates_host_managers::service::systemd::{drop_in_command, find_rival};
 use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::launch::Launch;
@@ -34,15 +34,7 @@ pub(super) fn boot_warning(pid: u32) -> Option<String> {
     let DetectedManager::Pm2 { name, home } = detect_manager(pid) else {
         return None;
     };
-    let pm2 = pm2_shell_command(&home);
-    let risk = boot_risk(&App { name, home })?;
-    Some(match risk {
-        // A save would overwrite PM2's intact backup with this file.
-        BootRisk::Unreadable(_) => format!("{risk}. Correct that file's owner, mode or content"),
-        _ => format!(
-            "{risk}. Once everything that should start at boot is online in PM2, run `{pm2} save`"
-        ),
-    })
+    pm2::boot_warning(&App { name, home })
 }
 
 /// Fails if process `pid` was started by hand, and a unit would start the same database.

@@ -95,6 +95,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(new_release_wait(state, view));
     waits.extend(settings_wait(state, view));
     waits.extend(reload_waits(state, view));
+    waits.extend(super::boot_warnings::waits(state, view));
     waits.extend(observe_only_wait(state));
     waits.extend(super::scopes::waits(state));
     waits.extend(

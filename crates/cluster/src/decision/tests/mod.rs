@@ -7,6 +7,7 @@ mod fixture;
 mod permit;
 
 mod attention;
+mod boot_warnings;
 mod clock;
 mod data_advice;
 mod gates;

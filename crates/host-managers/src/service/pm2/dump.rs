@@ -20,7 +20,7 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::program::{binary_of, set_binary};
-use super::{App, pm2_daemon, stored};
+use super::{App, pm2_daemon, pm2_shell_command, stored};
 use crate::service::change::ChangeError;
 
 /// PM2 reads the second file if the first is missing or damaged.
@@ -72,8 +72,7 @@ fn is_stopped(entry: &Value) -> bool {
 
 /// Why `pm2 resurrect` may leave an application down.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum BootRisk {
+enum BootRisk {
     #[error("PM2's saved list has the database as stopped, so `pm2 resurrect` will not start it")]
     Stopped,
     #[error("PM2's saved list omits the database, so `pm2 resurrect` will not start it")]
@@ -82,9 +81,17 @@ pub enum BootRisk {
     Unreadable(files::Error),
 }
 
-/// Checks the list that `pm2 resurrect` would use. Blocking.
-pub fn boot_risk(app: &App) -> Option<BootRisk> {
-    find_boot_risk(app, other_user(&pm2_daemon(&app.home)?.owner))
+/// Checks the list that `pm2 resurrect` would use, and returns a warning with its remedy. Blocking.
+pub fn boot_warning(app: &App) -> Option<String> {
+    let risk = find_boot_risk(app, other_user(&pm2_daemon(&app.home)?.owner))?;
+    Some(match risk {
+        // A save would overwrite PM2's intact backup with this file.
+        BootRisk::Unreadable(_) => format!("{risk}. Correct that file's owner, mode or content"),
+        _ => format!(
+            "{risk}. Once everything that should start at boot is online in PM2, run `{} save`",
+            pm2_shell_command(&app.home)
+        ),
+    })
 }
 
 fn find_boot_risk(app: &App, owner: Option<&Owner>) -> Option<BootRisk> {

@@ -35,7 +35,7 @@ use self::advice::DRAIN_FIRST;
 pub use self::advice::pm2_shell_command;
 pub(crate) use self::daemon::is_pm2;
 use self::daemon::pm2_daemon;
-pub use self::dump::{BootRisk, boot_risk};
+pub use self::dump::boot_warning;
 use self::ecosystem::EcosystemFile;
 pub(crate) use self::program::started_binary;
 pub use self::recreate::Recreation;
@@ -76,6 +76,8 @@ pub struct Pm2 {
     ecosystem: Option<EcosystemFile>,
     /// What the saved list was last found to agree with.
     compared: watch::Sender<Option<saved_entry::Revision>>,
+    /// When the saved list was last found to start the database.
+    bootable: watch::Sender<Option<saved_entry::Revision>>,
     /// When `pm2 jlist` last worked.
     listed_at: watch::Sender<Option<Instant>>,
 }
@@ -132,6 +134,7 @@ impl Pm2 {
             home,
             ecosystem: None,
             compared: watch::Sender::default(),
+            bootable: watch::Sender::default(),
             listed_at: watch::Sender::default(),
         }
     }
@@ -254,7 +257,11 @@ impl Pm2 {
             .filter(|entry| entry["name"] == self.name);
         match (matching.next(), matching.next()) {
             (Some(only), None) => T::deserialize(only).map_err(parse_error),
-            (None, _) => Err(self.error("no process has this name".to_owned())),
+            (None, _) => Err(self.error(
+                "no process has this name; if you deleted the application, start it again, and then run \
+                 `aegis-updates status` for the next step"
+                    .to_owned(),
+            )),
             (Some(_), Some(_)) => Err(self.error("several processes have this name".to_owned())),
         }
     }
@@ -419,6 +426,10 @@ impl ServiceBackend for Pm2 {
         process: Option<ProcessIdentity>,
     ) -> BoxFuture<'a, Option<ServiceChange>> {
         Box::pin(self.find_outdated_entry(install, process))
+    }
+
+    fn boot_warning(&self, process: ProcessIdentity) -> BoxFuture<'_, Option<String>> {
+        Box::pin(self.find_boot_warning(process))
     }
 
     fn declared<'a>(

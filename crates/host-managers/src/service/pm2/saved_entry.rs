@@ -53,6 +53,25 @@ impl Pm2 {
         }
     }
 
+    async fn revision(&self, process: Option<ProcessIdentity>) -> Revision {
+        let home = self.home.clone();
+        let saved_at = files::run_blocking(move || dump::modified(&home)).await;
+        Revision { process, saved_at }
+    }
+
+    /// See `ProcessManager::boot_warning`. A list that is in order is read again only after a change.
+    pub(super) async fn find_boot_warning(&self, process: ProcessIdentity) -> Option<String> {
+        let revision = Some(self.revision(Some(process)).await);
+        if *self.bootable.borrow() == revision {
+            return None;
+        }
+        let app = self.app();
+        let warning = files::run_blocking(move || dump::boot_warning(&app)).await;
+        self.bootable
+            .send_replace(revision.filter(|_| warning.is_none()));
+        warning
+    }
+
     /// Returns the change that restores the saved entry, if it needs one. It runs every second, so
     /// it reads PM2's files only after a change.
     pub(super) async fn find_outdated_entry(
@@ -60,9 +79,7 @@ impl Pm2 {
         install: &Install,
         process: Option<ProcessIdentity>,
     ) -> Option<ServiceChange> {
-        let home = self.home.clone();
-        let saved_at = files::run_blocking(move || dump::modified(&home)).await;
-        let revision = Revision { process, saved_at };
+        let revision = self.revision(process).await;
         if *self.compared.borrow() == Some(revision) {
             return None;
         }
