@@ -288,7 +288,7 @@ pub(super) fn is_witnessed(at_unix_ms: &u64) -> bool {
 #[cfg(test)]
 mod tests {
     use std::fs::{self, File};
-    use std::time::{Duration, SystemTime};
+    use std::time::{Duration, UNIX_EPOCH};
 
     use super::*;
 
@@ -298,7 +298,8 @@ mod tests {
         fs::create_dir(directory.path().join("vault")).unwrap();
         let file = File::create(directory.path().join("vault/vault.dat")).unwrap();
         file.set_len(42).unwrap();
-        let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+        let now = UNIX_EPOCH + Duration::from_millis(unix_ms());
+        let day = Duration::from_secs(86_400);
         for (emptied, is_evidence) in [(now - day, false), (now + day, true)] {
             file.set_modified(emptied).unwrap();
             let memory = memory_in(directory.path(), None).unwrap();
