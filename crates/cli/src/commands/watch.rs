@@ -148,6 +148,9 @@ async fn run(
             if !is_table && let Some(text) = receipt::still_out(&plan_response.plan, summary.as_ref()) {
                 note!("{text}");
             }
+            if !is_table && let Some(text) = receipt::pause_outlook(&plan_response.plan, summary.as_ref()) {
+                note!("{text}");
+            }
             if json_events {
                 return Ok(Exit::of_plan(&plan_response.plan, expected));
             }

@@ -142,8 +142,14 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     }
     let mut wait = Wait::needs_operator("paused", &id, detail);
     let rolls_back = plan.strategy.on_node_failure != OnNodeFailure::Pause && plan.can_roll_back();
-    if plan.is_paused_for_alarm && rolls_back && obstacles.failed.is_empty() {
-        wait = wait.then("a node that fails during this pause still starts a rollback");
+    // A node that is merely unhealthy has not failed yet, so its rollback is the most likely.
+    let mut statuses = plan.nodes.values().map(|node| &node.status);
+    let has_failed = statuses.any(|status| matches!(status, Status::Failed { .. }));
+    if plan.acts_on_failures() && rolls_back && !has_failed {
+        wait = wait.then(format!(
+            "a node that fails during this pause still starts a rollback; to watch for that, run \
+             `aegis-updates journal follow --plan {id}`"
+        ));
     }
     // For each unreachable node: skip it, start its daemon or remove it.
     for UnreachableNode {

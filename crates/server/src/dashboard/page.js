@@ -131,12 +131,15 @@ function logExcerpt(text) {
   return log ? [element("div", {}, element("details", { className: "excerpt" }, ...parts))] : [];
 }
 
+function outlook(wait) {
+  const when = wait.left_ms ? `In ${told(wait.left_ms)} ` : "";
+  return wait.next ? [capital(`${when}${wait.next}.`)] : [];
+}
+
 function sentence(wait) {
   const named = wait.subject && wait.detail.startsWith(wait.subject);
   const since = wait.for_ms >= 1000 ? ` (for ${told(wait.for_ms)})` : "";
-  const when = wait.left_ms ? `In ${told(wait.left_ms)} ` : "";
-  const next = wait.next ? ` ${capital(`${when}${wait.next}.`)}` : "";
-  return `${causeOf(named ? wait.detail : capital(wait.detail))}${since}.${next}`;
+  return [`${causeOf(named ? wait.detail : capital(wait.detail))}${since}.`, ...outlook(wait)].join(" ");
 }
 
 function command(help) {
@@ -155,7 +158,8 @@ function showWaits({ verdict, waits }) {
     && (wait.kind !== "passing" || wait.left_ms != null || wait.code === "clients_shut_out"));
   const parts = shown.slice(0, WAITS_SHOWN).map((wait, number) => {
     // The headline says the first one already.
-    const said = verdict === "attention" && number === 0 ? [] : [line(sentence(wait)), ...logExcerpt(wait.detail)];
+    const said = verdict === "attention" && number === 0
+      ? outlook(wait).map((text) => line(text)) : [line(sentence(wait)), ...logExcerpt(wait.detail)];
     return element("div", {}, ...said, ...wait.help.map(command));
   }).filter((wait) => wait.childNodes.length > 0);
   const more = shown.length - WAITS_SHOWN;

@@ -285,6 +285,18 @@ fn estimate_omits_only_the_waits_that_hosts_skip() {
 }
 
 #[test]
+fn attention_screen_shows_what_follows_its_headline() {
+    let mut summary = summary(&mixed(), true);
+    assert_eq!(summary.verdict, Verdict::Attention);
+    summary.waits[0].next = Some("a rollback may follow".to_owned());
+    let lines = screen(&summary, false);
+    assert!(
+        lines.contains(&"A rollback may follow.".to_owned()),
+        "{lines:#?}"
+    );
+}
+
+#[test]
 fn long_cause_is_printed_once_per_stream() {
     let cause = format!("HELD{}", " because it was the primary".repeat(4));
     let world = mixed();

@@ -190,8 +190,8 @@ fn failed_attempt_lines(summary: &Summary, is_idle: bool) -> Vec<String> {
 
 /// Renders waits, grouping those beyond `MAX_SIMILAR_WAITS` by code.
 ///
-/// With the ATTENTION verdict, the headline already describes the first wait, so only its remedies
-/// are printed.
+/// With the ATTENTION verdict, the headline already describes the first wait, so only its outlook
+/// and its remedies are printed.
 fn render_waits(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
     let mut lines = Vec::new();
     let mut subjects_by_code: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -203,6 +203,11 @@ fn render_waits(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
         }
         lines.push(String::new());
         if index == 0 && summary.verdict == Verdict::Attention {
+            lines.extend(
+                outlook(wait)
+                    .iter()
+                    .flat_map(|it| wrapped(it, WIDTH, "    ")),
+            );
             lines.extend(render_remedies(&wait.help))
         } else {
             lines.extend(sentence(wait))
@@ -429,16 +434,21 @@ pub fn sentence(wait: &Wait) -> Vec<String> {
         text.push_str(&format!(" (for {})", format_duration(for_ms)));
     }
     text.push('.');
-    if let Some(next) = &wait.next {
-        let when = wait
-            .left_ms
-            .map(|left_ms| format!("In {} ", format_duration(left_ms)));
-        let sentence = capitalize(&format!("{}{next}.", when.unwrap_or_default()));
-        text.push_str(&format!(" {sentence}"));
+    if let Some(outlook) = outlook(wait) {
+        text.push_str(&format!(" {outlook}"));
     }
     let mut lines = wrapped(&text, WIDTH, "    ");
     lines.extend(render_remedies(&wait.help));
     lines
+}
+
+/// Describes what happens next without an operator, and when.
+pub(super) fn outlook(wait: &Wait) -> Option<String> {
+    let next = wait.next.as_ref()?;
+    let when = wait
+        .left_ms
+        .map(|left_ms| format!("In {} ", format_duration(left_ms)));
+    Some(capitalize(&format!("{}{next}.", when.unwrap_or_default())))
 }
 
 fn capitalize(text: &str) -> String {

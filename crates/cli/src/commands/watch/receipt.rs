@@ -90,6 +90,13 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     status::keep_first_log(lines)
 }
 
+/// Describes what a paused plan may still do after the command has exited.
+pub(super) fn pause_outlook(plan: &Plan, summary: Option<&Summary>) -> Option<String> {
+    let subject = Some(plan.id.to_string());
+    let mut waits = summary?.waits.iter();
+    status::outlook(waits.find(|wait| wait.code == "paused" && wait.subject == subject)?)
+}
+
 pub(super) fn is_ended_drain(plan: &Plan) -> bool {
     plan.kind == Kind::Drain && plan.status == PlanStatus::Completed
 }

@@ -692,6 +692,15 @@ fn only_a_pause_for_an_alarm_announces_the_rollback_of_a_failed_node() {
         fixture.plan().is_paused_for_alarm = is_alarm;
         let next = single_wait(&fixture).next.unwrap_or_default();
         assert_eq!(next.contains("starts a rollback"), is_alarm, "{next}");
+        fixture.set_unhealthy(2, 1_000);
+        let waits = explain_waits(&fixture);
+        let paused = waits.iter().find(|wait| wait.code == "paused").unwrap();
+        let next = paused.next.as_deref().unwrap_or_default();
+        assert_eq!(
+            next.contains("journal follow --plan p-1"),
+            is_alarm,
+            "{next}"
+        );
     }
 }
 
