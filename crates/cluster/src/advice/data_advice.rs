@@ -337,12 +337,14 @@ pub(crate) fn add_rollback_flags(state: &State, view: &ClusterView, waits: &mut 
                 nodes.join(", ")
             ),
         };
-        let changed = models().filter(|model| !needs_login || *model != "vault");
-        let lost = match (needs_login, join_models(changed, " and ").as_str()) {
-            (true, "") => "all secrets".to_owned(),
-            (true, changed) => format!("all secrets and changes to {changed}"),
-            (false, changed) => format!("changes to {changed}"),
+        let is_emptied = |model: &&String| {
+            needs_login && *model == "vault"
+                || statuses
+                    .iter()
+                    .any(|(_, it)| it.rollback_empties.contains(*model))
         };
+        let (emptied, changed) = models().partition(is_emptied);
+        let lost = describe_cost(emptied, changed);
         flags += &format!(" --accept-loss {}{narrowing}", join_models(models(), ","));
         cost += &format!(", losing {lost} on {nodes}");
     }
@@ -363,6 +365,46 @@ pub(crate) fn add_rollback_flags(state: &State, view: &ClusterView, waits: &mut 
                 help.when += &cost;
             }
             wait.help.push(help);
+        }
+    }
+}
+
+/// Describes the loss of whole models, and of the changes to others.
+fn describe_cost(emptied: Vec<&String>, changed: Vec<&String>) -> String {
+    let (vault, emptied): (Vec<_>, Vec<_>) = emptied.into_iter().partition(|it| *it == "vault");
+    let describe = |what: &str, models: Vec<&String>| {
+        (!models.is_empty()).then(|| format!("{what} {}", join_models(models, " and ")))
+    };
+    let parts = [
+        (!vault.is_empty()).then(|| "all secrets".to_owned()),
+        describe("all records of", emptied),
+        describe("changes to", changed),
+    ];
+    Vec::from_iter(parts.into_iter().flatten()).join(" and ")
+}
+
+/// Names the nodes that keep a suggested rollback from starting: an earlier plan has left them out
+/// of service, and the rollback does not cover them.
+pub(super) fn name_rollback_blockers(state: &State, waits: &mut [Wait]) {
+    for help in waits.iter_mut().flat_map(|wait| &mut wait.help) {
+        let Some(Remedy::Rollback(Some(id))) = help.remedy else {
+            continue;
+        };
+        let is_left_out =
+            |it: &&Node| it.slot.is_some() && state.active_plan_of(&it.name).is_none();
+        let mut blockers = Vec::from_iter(state.nodes.values().filter(is_left_out));
+        let plan = state.plans.get(&id).filter(|it| it.status.is_final());
+        let Some(plan) = plan.filter(|_| !blockers.is_empty()) else {
+            continue;
+        };
+        let covered = targets(state, plan);
+        blockers.retain(|node| !covered.contains_key(&node.name));
+        let names = Vec::from_iter(blockers.iter().map(|node| node.name.as_str()));
+        if !names.is_empty() {
+            help.when += &format!(
+                ", after you have returned {} to service",
+                format_names(&names)
+            );
         }
     }
 }

@@ -32,7 +32,8 @@ const REMEDIES_MAX: usize = 2;
 /// The kind of a remedy, ordered from most to least likely to end on one version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RemedyRank {
-    /// Roll the newest plan's release again. It succeeded on every node that was not skipped.
+    /// Roll the newest plan's release again. It succeeded on every node that was not skipped, and no
+    /// rollback has followed.
     Proven,
     /// A rollback that leaves every node on the same binary.
     FullRollback,
@@ -192,9 +193,14 @@ fn roll_forward_remedy(
         |plan: &&&Plan| plan.release.as_ref().map(|other| other.sha256) == Some(release.sha256);
     let last_attempt = updates.iter().find(has_release);
     let newest_id = updates.first().map_or(PlanId(0), |plan| plan.id);
+    let is_rejected = |id: PlanId| state.plans.values().any(|it| it.rolls_back == Some(id));
     let rank = match last_attempt {
         // Only the newest plan counts. An older release has been superseded since it succeeded.
-        Some(plan) if is_updated_except_skipped(plan) && plan.id == newest_id => RemedyRank::Proven,
+        Some(plan)
+            if is_updated_except_skipped(plan) && plan.id == newest_id && !is_rejected(plan.id) =>
+        {
+            RemedyRank::Proven
+        }
         _ if updates
             .iter()
             .filter(has_release)

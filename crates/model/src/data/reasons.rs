@@ -325,7 +325,10 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
         Action::Restart | Action::RestartInMemory => {
             "Consent covers the whole plan, so use --nodes to give this node its own. "
         }
-        Action::Rollback | Action::BadRelease => "",
+        Action::Rollback => {
+            "From cluster version 7, --accept-loss-on NODE limits consent to this node. "
+        }
+        Action::BadRelease => "",
     };
     let losses = join(losses, "; ");
     let subject = match action {

@@ -19,6 +19,8 @@ pub struct DataStatus {
     pub missing: BTreeSet<String>,
     /// The `--accept-loss` models without which the host refused its last rollback.
     pub rollback_loses: BTreeSet<String>,
+    /// Those of the models that would lose every record, and not only their recent changes.
+    pub rollback_empties: BTreeSet<String>,
     /// The host refused its last rollback because it cannot rehearse it.
     pub rollback_needs_skip_rehearsal: bool,
     /// Whether the host refused its last rollback because it cannot log in to export the secrets.

@@ -21,6 +21,7 @@ use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::released_text::advises_downgrade;
 
 use self::nodes::{changed_settings, node_wait, observe_only_wait, reload_waits, settings_wait};
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
@@ -117,6 +118,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     suggest_restore(state, &mut waits);
     replaced_binaries::add_advice(state, view, &mut waits);
     data_advice::add_rollback_flags(state, view, &mut waits);
+    data_advice::name_rollback_blockers(state, &mut waits);
     degraded::add_flags(state, view, &mut waits);
     outage::escalate_stuck_waits(view, &mut waits);
     waits.splice(0..0, outage::wait(state, view));
@@ -124,7 +126,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     down_hosts::suggest_mark_down(state, view, &mut waits);
     down_hosts::withhold_early_removal(state, view, &mut waits);
     name_shared_instances(state, &mut waits);
-    waits.sort_by_key(|wait| wait.kind);
+    // A host's advice to downgrade its neighbours follows the rollback that `mixed` suggests for them.
+    waits.sort_by_key(|wait| (wait.kind, advises_downgrade(&wait.detail)));
     waits
 }
 

@@ -17,7 +17,7 @@ use aegis_updates_model::fleet::view::{Liveness, Sample};
 use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 use aegis_updates_model::plans::plan::{Direction, Status};
 use aegis_updates_model::plans::progress::{self, Step};
-use aegis_updates_model::plans::spec::Spec;
+use aegis_updates_model::plans::spec::{Kind, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 
 use super::fixture::{Fixture, PLAN, name};
@@ -188,6 +188,53 @@ fn hang_is_a_possible_loss_that_points_to_the_repair() {
         "n2 may have lost data: some replicated writes may not have been applied"
     );
     assert!(lost.help[0].when.starts_with("compare and repair"));
+}
+
+#[test]
+fn rollback_advice_tells_emptied_models_from_changed_ones() {
+    let mut fixture = cluster(1, Status::Failed);
+    refuse_rollback(&mut fixture, 1, "vault");
+    let data = &mut sample(&mut fixture, 1).remarks.data;
+    data.rollback_empties = ["keys", "vault"].map(str::to_owned).into();
+    data.rollback_loses = ["keys", "sql", "vault"].map(str::to_owned).into();
+    let when = &wait(&fixture, "not_rolled_back").help[0].when;
+    let lost = "losing all secrets and all records of keys and changes to sql on n1";
+    assert!(when.contains(lost), "{when}");
+}
+
+#[test]
+fn rollback_advice_names_the_node_that_blocks_it() {
+    let mut fixture = cluster(3, Status::Failed);
+    refuse_rollback(&mut fixture, 1, "vault");
+    let when = |fixture: &Fixture| wait(fixture, "not_rolled_back").help[0].when.clone();
+    assert!(!when(&fixture).contains("to service"));
+    fixture.give_slot(3);
+    assert!(when(&fixture).ends_with("after you have returned n3 to service"));
+}
+
+/// `p-1` has updated n1, and `p-2` the others. `p-3` has rolled back `p-2`.
+#[test]
+fn rollback_of_the_other_roll_precedes_a_downgrade_and_a_new_roll() {
+    let mut fixture = cluster(3, Status::Completed);
+    fixture.mark_updated([1, 2, 3]);
+    set_running(&mut fixture, 1, "new");
+    let mut second = fixture.plan().clone();
+    fixture.plan().nodes.remove(&name(2));
+    fixture.plan().nodes.remove(&name(3));
+    second.id = PlanId(2);
+    second.nodes.remove(&name(1));
+    let mut rollback = second.clone();
+    rollback.id = PlanId(3);
+    rollback.kind = Kind::Rollback;
+    rollback.release = None;
+    rollback.rolls_back = Some(second.id);
+    fixture.state.plans.insert(second);
+    fixture.state.plans.insert(rollback);
+    let problem = "a start would undo this node's rollback. To change it back, run a downgrade";
+    sample(&mut fixture, 2).remarks.problem = Some(problem.to_owned());
+    let waits = explain(&fixture.state, &fixture.view);
+    assert_eq!(commands(&waits[0]), ["rollback p-1", "roll 1.1.0"]);
+    assert!(waits[1].detail.ends_with(problem), "{waits:#?}");
 }
 
 #[test]

@@ -24,8 +24,8 @@ pub(super) use self::transitions::RestoresEnd;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::Generation;
 use aegis_updates_model::data::{
-    Baseline, Carry, CopyId, DataStatus, DataTask, Finding, History, Objection, Reading, Retained,
-    Start, WrongState, models_of,
+    Amount, Baseline, Carry, CopyId, DataStatus, DataTask, Finding, History, Loss, Objection,
+    Reading, Retained, Start, WrongState, models_of,
 };
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -177,7 +177,14 @@ impl Records {
             status.missing = models_of(restart.missing());
         }
         match &self.refused_rollback {
-            Some(Objection::WouldLose { consent, login, .. }) => {
+            Some(Objection::WouldLose {
+                consent,
+                login,
+                losses,
+                ..
+            }) => {
+                let emptied = losses.iter().filter(|loss| self.empties_model(loss));
+                status.rollback_empties = emptied.map(|loss| loss.model.clone()).collect();
                 status.rollback_loses = consent.models.clone();
                 status.rollback_needs_login = Some(login.is_some());
             }
@@ -191,6 +198,16 @@ impl Records {
             Some(_) | None => {}
         }
         status
+    }
+
+    /// Whether nothing of the model is left after this loss.
+    fn empties_model(&self, loss: &Loss) -> bool {
+        match loss.amount {
+            Amount::Records { missing, total, .. } => missing > 0 && missing == total,
+            // Only an earlier export can keep the secrets of a process that does not respond.
+            Amount::Uncounted => loss.model == "vault" && self.carry.export().secrets == 0,
+            _ => false,
+        }
     }
 
     /// Gives access to the carry, which an export at shutdown also changes without any `Records`.

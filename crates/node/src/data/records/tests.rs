@@ -1,6 +1,7 @@
 //! Tests the transitions of a restart, and its stored form.
 
-use aegis_updates_model::data::{Amount, CopyId, Fence, Loss, Restore};
+use aegis_updates_model::data::carry::{Exported, MemoryState};
+use aegis_updates_model::data::{Action, Amount, Consent, CopyId, Fence, Loss, Restore};
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use serde_json::{Value, json};
 
@@ -239,4 +240,39 @@ fn start_waits_for_its_restores() {
         records.record_same_binary_start().unwrap();
         assert_eq!([started, state(&records)], states);
     }
+}
+
+#[test]
+fn refusal_names_the_models_that_would_be_emptied() {
+    let emptied = |model: &str, amount: Amount, secrets: u64| {
+        let mut records = Records::default();
+        if secrets > 0 {
+            let mut exported = Exported::default();
+            exported.export.secrets = secrets;
+            let memory = MemoryState::without_files(None);
+            records.carry.record_export(&exported, memory, None);
+        }
+        records.refused_rollback = Some(Objection::WouldLose {
+            action: Action::Rollback,
+            losses: vec![Loss::new(model, amount)],
+            consent: Consent {
+                models: [model.to_owned()].into(),
+                is_automatic: false,
+            },
+            login: None,
+            is_only_in_memory: true,
+        });
+        records.status().rollback_empties.contains(model)
+    };
+    let of_three = |missing| Amount::Records {
+        missing,
+        total: 3,
+        items: Vec::new(),
+        is_unsaved: false,
+    };
+    assert!(emptied("vault", Amount::Uncounted, 0));
+    assert!(!emptied("vault", Amount::Uncounted, 2));
+    assert!(!emptied("graph", Amount::Uncounted, 0));
+    assert!(emptied("keys", of_three(3), 0));
+    assert!(!emptied("keys", of_three(2), 0));
 }
