@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::journal::family::Family;
 use aegis_updates_cluster::journal::record;
@@ -63,6 +64,9 @@ pub struct Record {
     /// A human-readable description of the event. Null for minor events.
     #[serde(default)]
     pub told: Option<String>,
+    // Omitted instead of null, because exports store the record.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub told_parts: Option<MessageParts>,
     /// The SHA-256 of the previous record's chain hash and this record.
     pub chain: Digest,
 }
@@ -194,6 +198,7 @@ impl From<&record::Record> for Event {
 
 impl From<&record::Record> for Record {
     fn from(record: &record::Record) -> Self {
+        let told = record.fact.sentence();
         Self {
             index: record.index,
             ordinal: record.ordinal,
@@ -205,7 +210,8 @@ impl From<&record::Record> for Record {
             // A fact is always an object with a `fact` tag, so this cannot fail.
             fact: serde_json::from_value(record.fact_json()).unwrap_or_default(),
             family: Family::from_fact(&record.fact),
-            told: record.fact.sentence(),
+            told_parts: told.as_deref().and_then(MessageParts::of),
+            told,
             chain: record.chain,
         }
     }

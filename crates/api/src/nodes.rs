@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 
+use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::state_machine::restart::version_of;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::digest::Digest;
@@ -109,6 +110,10 @@ pub struct Node {
     pub losses: Vec<LostData>,
     /// Human-readable details reported by the host.
     pub remarks: Remarks,
+    #[serde(default)]
+    pub unwell_parts: Option<MessageParts>,
+    #[serde(default)]
+    pub trouble_parts: Option<MessageParts>,
 }
 
 /// The version that each node runs.
@@ -201,6 +206,9 @@ impl Node {
             watched: node.observe_only,
             marked_down: node.marked_down.as_ref().map(|mark| mark.reason.clone()),
             losses: node.losses.clone(),
+            unwell_parts: sample
+                .and_then(|it| MessageParts::of(it.remarks.unhealthy_reason.as_ref()?)),
+            trouble_parts: sample.and_then(|it| MessageParts::of(it.remarks.problem.as_ref()?)),
             remarks: sample
                 .map(|sample| sample.remarks.clone())
                 .unwrap_or_default(),

@@ -20,6 +20,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_cluster::advice::attention::check_pending_plan;
+use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::state_machine::approvals;
 use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan;
 use aegis_updates_cluster::state_machine::state::State;
@@ -101,6 +102,8 @@ pub struct Plan {
     /// For a drain, the time until the node automatically returns to rotation.
     pub returns_in_ms: Option<u64>,
     pub detail: Option<String>,
+    #[serde(default)]
+    pub detail_parts: Option<MessageParts>,
     // How long nodes were out of rotation, and how many at once.
     pub cost: Cost,
     /// The time from the plan's execution to its end.
@@ -121,6 +124,8 @@ pub struct PlanNode {
     // The failure class, if the node failed, needs an operator or was rolled back for a failure.
     pub class: Option<Class>,
     pub detail: Option<String>,
+    #[serde(default)]
+    pub detail_parts: Option<MessageParts>,
     pub in_hand: bool,
     pub version: Option<String>,
     pub digest: Option<Digest>,
@@ -230,6 +235,7 @@ impl Plan {
         let approvals =
             approvals.filter(|approval| !is_unexecuted || valid_approvals.contains(approval));
         let (approvals_needed, approvals_missing) = required_approvals(plan, state);
+        let detail = aegis_updates_cluster::advice::wait_reasons::plan_detail(plan);
         Self {
             id: plan.id,
             version: release.map(|release| release.version.to_string()),
@@ -266,7 +272,8 @@ impl Plan {
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
             failure: crate::scopes::failure(state, plan),
             turned_for: plan.rollback.as_ref().map(|cause| cause.class),
-            detail: aegis_updates_cluster::advice::wait_reasons::plan_detail(plan),
+            detail_parts: detail.as_deref().and_then(MessageParts::of),
+            detail,
             cost: plan.cost,
             took_ms: plan
                 .ended_wall_ms
@@ -359,6 +366,7 @@ impl PlanNode {
             for_ms: state.run_ms().saturating_sub(progress.since_run_ms),
             class,
             detail: detail.cloned(),
+            detail_parts: detail.and_then(|it| MessageParts::of(it)),
             in_hand: node.is_some_and(|node| node.slot.is_some()),
             version: node.and_then(|node| node.database.version.clone()),
             digest: node.and_then(|node| node.database.digest),

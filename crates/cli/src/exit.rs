@@ -8,6 +8,7 @@ pub use crate::exit_code::Exit;
 use std::fmt;
 
 use aegis_updates_api::client::{Error, ErrorResponse, UnreachableCause};
+use aegis_updates_model::released_text::split_remedy;
 use serde_json::json;
 
 use crate::output::{report, term};
@@ -61,8 +62,7 @@ impl Failure {
     #[doc(hidden)]
     pub fn report(&self) -> Exit {
         let text = term::sanitize(&self.to_string());
-        let (message, remedy) = text.split_once("\n  help: ").unwrap_or((&text, ""));
-        let message = message.strip_prefix("error: ").unwrap_or(message);
+        let (message, remedy) = split_remedy(&text);
         report::record_error(match self {
             Self::Client(Error::Refused(response)) => json!(response.body),
             Self::Client(Error::Unreachable {

@@ -6,7 +6,8 @@
 
 use std::ops::Range;
 
-use crate::base::text::quotes_log;
+use crate::base::ids::PlanId;
+use crate::base::text::{LOG_END, LOG_SEPARATOR, LOG_START};
 use crate::forecast::HostCaution;
 use crate::plans::data_policy::REVIEW_PAUSE;
 use crate::plans::findings::FindingKind;
@@ -69,6 +70,25 @@ pub fn finding_kind(text: &str) -> FindingKind {
     }
 }
 
+pub fn quotes_log(message: &str) -> bool {
+    message.contains(LOG_START)
+}
+
+/// Splits a message into its text without any quoted log, and the lines of the first log.
+pub fn split_log(message: &str) -> (String, Vec<&str>) {
+    let (mut cause, mut log, mut rest) = (String::new(), Vec::new(), message);
+    while let Some((before, quoted)) = rest.split_once(LOG_START) {
+        cause.push_str(before.strip_suffix("; ").unwrap_or(before));
+        // The message may have been truncated inside the quotation.
+        let (lines, after) = quoted.split_once(LOG_END).unwrap_or((quoted, ""));
+        if log.is_empty() {
+            log.extend(lines.split(LOG_SEPARATOR));
+        }
+        rest = after;
+    }
+    (cause + rest, log)
+}
+
 /// The fallback for `Remarks::has_crashed`. A host quotes the log only after a crash.
 pub fn has_crashed(unhealthy_reason: &str) -> bool {
     quotes_log(unhealthy_reason)
@@ -127,6 +147,23 @@ pub fn is_origin_error(artifact_error: &str) -> bool {
 /// The fallback for `Preview::release_reused`.
 pub fn is_release_reused(selected_by: &str) -> bool {
     selected_by.starts_with("plan ") || selected_by == "an earlier upload"
+}
+
+/// The fallback for `Help::resumes`.
+pub fn resumed_plan(command: &str) -> Option<PlanId> {
+    let arguments = command.strip_prefix("aegis-updates plan resume ")?;
+    arguments.split(' ').next()?.parse().ok()
+}
+
+/// The fallback for `Help::rolls_back`.
+pub fn is_rollback_command(command: &str) -> bool {
+    command.split(' ').take(2).eq(["aegis-updates", "rollback"])
+}
+
+/// Splits a printed error into the released JSON fields `error` and `remedy`.
+pub fn split_remedy(printed: &str) -> (&str, &str) {
+    let (message, remedy) = printed.split_once("\n  help: ").unwrap_or((printed, ""));
+    (message.strip_prefix("error: ").unwrap_or(message), remedy)
 }
 
 /// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.

@@ -215,6 +215,7 @@ impl SchemaValidator<'_> {
                     "restore_copy",
                     "review",
                     "snapshot_approvals",
+                    "told_parts",
                 ]
                 .contains(&name.as_str())
         };

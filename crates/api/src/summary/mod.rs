@@ -14,6 +14,7 @@ mod plan_progress;
 mod updates;
 mod verdict;
 
+use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::advice::quorum::no_quorum;
 use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_model::base::digest::Digest;
@@ -33,6 +34,8 @@ pub struct Summary {
     pub verdict: Verdict,
     /// One-line explanation of the verdict.
     pub headline: String,
+    #[serde(default)]
+    pub headline_parts: Option<MessageParts>,
     /// Progress of the active plan, or of the first one if several are active.
     pub progress: Option<ProgressSummary>,
     /// The other active plans.
@@ -78,6 +81,12 @@ pub struct NodeState {
     pub version: Option<String>,
     /// The node's current activity, as display text.
     pub doing: String,
+    /// Whether the node is healthy and in rotation, and in no step of a plan.
+    #[serde(default)]
+    pub is_serving: bool,
+    /// Whether the present leader has yet to receive the host's first report.
+    #[serde(default)]
+    pub awaits_report: bool,
     /// Whether the database is unhealthy or not serving, without a plan's step that explains it.
     #[serde(default)]
     pub is_failing: bool,
@@ -100,6 +109,8 @@ pub struct NewestUpdate {
     pub to: String,
     pub by: String,
     pub detail: Option<String>,
+    #[serde(default)]
+    pub detail_parts: Option<MessageParts>,
     /// Milliseconds since the update, or its rollback, ended. Null while it is in progress.
     pub ended_ms_ago: Option<u64>,
     /// The nodes that `rollback` would roll back now.
@@ -132,6 +143,8 @@ pub struct UnstartedUpdate {
     pub plan: PlanId,
     pub to: String,
     pub why: String,
+    #[serde(default)]
+    pub why_parts: Option<MessageParts>,
     pub ended_ms_ago: u64,
 }
 
@@ -168,9 +181,12 @@ impl Summary {
             })
             .collect();
         let verdict = verdict(state, &inputs);
+        let headline = headline(verdict, state, &inputs, &nodes);
+        inputs.waits.iter_mut().for_each(Wait::complete);
         Self {
             verdict,
-            headline: headline(verdict, state, &inputs, &nodes),
+            headline_parts: MessageParts::of(&headline),
+            headline,
             progress: state
                 .active_plan()
                 .map(|plan| ProgressSummary::from_plan(plan, state, &inputs.hosts)),

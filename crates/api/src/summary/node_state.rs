@@ -9,6 +9,8 @@ use aegis_updates_model::released_text::failing_check;
 use super::NodeState;
 use crate::nodes::{Hosts, Node};
 
+const SERVING: &str = "serving";
+const NO_REPORT: &str = "no report yet";
 const UNHEALTHY: &str = "unhealthy";
 const NOT_SERVING: &str = "not serving; daemon unreachable";
 
@@ -21,6 +23,8 @@ impl NodeState {
             Some(_) => is_unhealthy_before_drain(node, state),
             None => [UNHEALTHY, NOT_SERVING].contains(&doing),
         };
+        let is_serving = doing == SERVING;
+        let awaits_report = doing == NO_REPORT;
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
         let doing = match failing_soak_check(node, hosts, state) {
             Some(failed_check) => format!("serving, but {failed_check}"),
@@ -34,6 +38,8 @@ impl NodeState {
             node: node.node.clone(),
             version: version.or_else(installed_version),
             doing,
+            is_serving,
+            awaits_report,
             is_failing,
             in_balancer: node.ready.map(|ready| ready && node.drained != Some(true)),
             marked_down: node.marked_down.is_some(),
@@ -145,7 +151,7 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
     match node.healthy {
         None if node.marked_down.is_some() => ("marked down", unreachable_for),
         None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
-            ("no report yet", None)
+            (NO_REPORT, None)
         }
         None if host.is_some_and(|host| host.is_connected) => ("no recent report", unreachable_for),
         None => match host.and_then(|host| host.probed) {
@@ -164,6 +170,6 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
         Some(true) if node.drained == Some(true) || node.ready == Some(false) => {
             ("out of rotation", None)
         }
-        Some(true) => ("serving", None),
+        Some(true) => (SERVING, None),
     }
 }

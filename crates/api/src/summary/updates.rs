@@ -1,5 +1,6 @@
 //! Describes the newest update, and what its rollback would do.
 
+use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::advice::wait_reasons;
 use aegis_updates_cluster::journal::record::actor_name;
 use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan::{
@@ -33,6 +34,7 @@ impl UnstartedUpdate {
             plan: plan.id,
             to: wait_reasons::target_versions(plan),
             why: plan.detail.clone().unwrap_or_default(),
+            why_parts: plan.detail.as_deref().and_then(MessageParts::of),
             ended_ms_ago,
         })
     }
@@ -91,6 +93,7 @@ impl NewestUpdate {
             entry.filter(|entry| entry.is_revoked())
         });
         let class = plan.rollback.as_ref().map(|cause| cause.class);
+        let detail = wait_reasons::plan_detail(taken_back_by.unwrap_or(plan));
         Self {
             stopped_early: plan.status == Status::RolledBack
                 && class.is_some_and(Class::may_precede_restart)
@@ -104,7 +107,8 @@ impl NewestUpdate {
             from: wait_reasons::previous_versions(plan),
             to: wait_reasons::target_versions(plan),
             by: actor_name(&plan.creator).to_owned(),
-            detail: wait_reasons::plan_detail(taken_back_by.unwrap_or(plan)),
+            detail_parts: detail.as_deref().and_then(MessageParts::of),
+            detail,
             ended_ms_ago: taken_back_by
                 .filter(|_| !past_no_return)
                 .unwrap_or(plan)

@@ -177,6 +177,7 @@ async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String
         failure: _,
         returns_in_ms: _,
         detail: _,
+        detail_parts: _,
         cost: _,
         took_ms: _,
         versions: _,

@@ -27,9 +27,9 @@ use aegis_updates_cluster::advice::wait_reasons::{
 };
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::duration::format_duration;
-use aegis_updates_model::base::text::split_log;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::released_text::split_log;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use sse_stream::{Sse, SseByteStream};

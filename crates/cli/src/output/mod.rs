@@ -7,7 +7,7 @@ pub mod term;
 pub(crate) mod wrap;
 
 use aegis_updates_api::Success;
-use aegis_updates_model::base::text::split_log;
+use aegis_updates_model::released_text::split_log;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::Value;

@@ -3,8 +3,7 @@
 
 use aegis_updates_api::journal::{RawFact, Record};
 use aegis_updates_cluster::journal::record::actor_name;
-use aegis_updates_model::base::text::split_log;
-use aegis_updates_model::released_text::has_cause;
+use aegis_updates_model::released_text::{has_cause, split_log};
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
@@ -166,6 +165,7 @@ mod tests {
             reason: reason.map(str::to_owned),
             fact: serde_json::from_value(fact).unwrap(),
             told: None,
+            told_parts: None,
             chain: Digest::of(b""),
             family: None,
         }

@@ -1,6 +1,6 @@
 //! Wraps messages for the terminal, and sets the logs that they quote apart.
 
-use aegis_updates_model::base::text::split_log;
+use aegis_updates_model::released_text::split_log;
 
 /// Starts each line of a quoted log.
 const LOG_MARGIN: &str = "│ ";

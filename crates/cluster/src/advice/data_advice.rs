@@ -157,20 +157,21 @@ fn restore_help(state: &State, view: &ClusterView, node: &Node) -> Vec<Help> {
 
 /// Suggests how to end the active plan, because a restore is a plan of its own.
 fn end_first(plan: &Plan) -> Help {
-    let (step, command) = if plan.status.is_rolling_forward() && !plan.is_rollback_plan() {
-        (
-            "end the plan",
-            format!("aegis-updates plan cancel {}", plan.id),
+    let when = |step: &str| format!("to restore a copy, first {step}");
+    let id = plan.id;
+    if plan.status.is_rolling_forward() && !plan.is_rollback_plan() {
+        Help::new(
+            when("end the plan"),
+            format!("aegis-updates plan cancel {id}"),
         )
     } else if matches!(plan.status, Status::Paused { .. }) {
-        ("finish the rollback", paused::resume_command(plan))
+        paused::resume(plan).help(when("finish the rollback"))
     } else {
-        (
-            "wait for the rollback",
-            format!("aegis-updates watch {}", plan.id),
+        Help::new(
+            when("wait for the rollback"),
+            format!("aegis-updates watch {id}"),
         )
-    };
-    Help::new(format!("to restore a copy, first {step}"), command)
+    }
 }
 
 /// Describes the data that the node lacks, if any. It needs an operator unless a running plan is
@@ -229,10 +230,9 @@ fn restore_with_active_plan(plan: &Plan, name: &NodeName) -> Option<Help> {
     if let Status::Paused { direction, .. } = plan.status
         && (direction == Direction::Back || plan.is_rollback_plan())
     {
-        return Some(Help::new(
-            "to continue the rollback, which restores the data",
-            paused::resume_command(plan),
-        ));
+        return Some(
+            paused::resume(plan).help("to continue the rollback, which restores the data"),
+        );
     }
     let progress = plan.nodes.get(name)?;
     let target = progress.rollback_target.as_ref()?;

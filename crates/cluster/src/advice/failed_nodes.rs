@@ -76,7 +76,7 @@ fn in_paused_plan(view: &ClusterView, plan: &Plan, node: &Node, sample: &Sample)
     Some(match direction {
         Direction::Forward if plan.past_point_of_no_return => wait.help_roll_forward(),
         Direction::Forward => suggest_rollback(wait, plan),
-        Direction::Back => wait.help("to continue the rollback", paused::resume_command(plan)),
+        Direction::Back => wait.suggest("to continue the rollback", paused::resume(plan)),
     })
 }
 

@@ -183,7 +183,7 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
         } else {
             format!("to continue to {}", describe_destination(plan, direction))
         };
-        wait = wait.help(when, resume_command(plan));
+        wait = wait.suggest(when, resume(plan));
     }
     // Suggest a way to abandon the release.
     if plan.past_point_of_no_return {
@@ -226,7 +226,7 @@ fn suggest_skipping_backups(wait: Wait, plan: &Plan, is_blocked: bool) -> Wait {
     let override_command = format!("aegis-updates plan override {id} snapshot --reason TEXT");
     match plan.overridden.contains(&Gate::Snapshot) {
         true if is_blocked && plan.cost.first_drain_run_ms.is_none() => {
-            wait.help("to continue without database backups", resume_command(plan))
+            wait.suggest("to continue without database backups", resume(plan))
         }
         true => wait,
         false => wait.help(
@@ -237,15 +237,15 @@ fn suggest_skipping_backups(wait: Wait, plan: &Plan, is_blocked: bool) -> Wait {
 }
 
 /// Returns the command that resumes the plan in its current direction.
-pub(super) fn resume_command(plan: &Plan) -> String {
-    let id = plan.id;
-    match plan.status {
-        // After a loss of quorum, the operator must choose the direction.
-        PlanStatus::Paused {
-            direction: Direction::Forward,
-            quorum_lost: true,
-        } if plan.can_roll_back() => format!("aegis-updates plan resume {id} --forward"),
-        _ => format!("aegis-updates plan resume {id}"),
+pub(super) fn resume(plan: &Plan) -> Remedy {
+    // After a loss of quorum, the operator must choose the direction.
+    let needs_direction = PlanStatus::Paused {
+        direction: Direction::Forward,
+        quorum_lost: true,
+    };
+    Remedy::Resume {
+        plan: plan.id,
+        is_forward: plan.status == needs_direction && plan.can_roll_back(),
     }
 }
 

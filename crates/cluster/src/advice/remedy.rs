@@ -31,6 +31,11 @@ pub(crate) enum Remedy {
     Rollback(Option<PlanId>),
     /// Restores the database backups that the plan took.
     Restore(PlanId),
+    /// Resumes a paused plan. `is_forward` chooses the direction after a loss of quorum.
+    Resume {
+        plan: PlanId,
+        is_forward: bool,
+    },
     RetryNode(NodeName),
     RemoveNode(NodeName),
     /// Acts on the unit of a node's daemon. Without a node, the suggestion's text selects them.
@@ -49,6 +54,11 @@ impl Remedy {
         Help {
             when: when.into(),
             command: self.to_string(),
+            resumes: match self {
+                Self::Resume { plan, .. } => Some(plan),
+                _ => None,
+            },
+            rolls_back: Some(matches!(self, Self::Rollback(_) | Self::Restore(_))),
             remedy: Some(self),
         }
     }
@@ -79,6 +89,10 @@ impl fmt::Display for Remedy {
             Self::Rollback(None) => "rollback".to_owned(),
             Self::Rollback(Some(plan)) => format!("rollback {plan}"),
             Self::Restore(plan) => format!("rollback {plan} --restore"),
+            Self::Resume { plan, is_forward } => {
+                let direction = if *is_forward { " --forward" } else { "" };
+                format!("plan resume {plan}{direction}")
+            }
             Self::RetryNode(node) => format!("node retry {node}"),
             Self::RemoveNode(node) => format!("cluster remove {node}"),
             Self::DaemonUnit(action, _) => return f.write_str(action.command()),
@@ -95,7 +109,7 @@ mod tests {
     #[test]
     fn remedy_is_not_serialized() {
         let help = Remedy::Rollback(Some(PlanId(7))).help("now");
-        let json = r#"{"when":"now","command":"aegis-updates rollback p-7"}"#;
+        let json = r#"{"when":"now","command":"aegis-updates rollback p-7","resumes":null,"rolls_back":true}"#;
         assert_eq!(serde_json::to_string(&help).unwrap(), json);
         assert_eq!(serde_json::from_str::<Help>(json).unwrap(), help);
     }

@@ -2,10 +2,12 @@
 //! `advice::wait_reasons` builds the individual ones.
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::released_text::{is_rollback_command, resumed_plan};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::daemon_unit::UnitAction;
+use super::message::MessageParts;
 use super::remedy::Remedy;
 
 /// The command that saves a join token in a file that only its owner can read.
@@ -25,6 +27,9 @@ pub struct Wait {
     pub plan: Option<PlanId>,
     /// Description of the condition, without a final full stop.
     pub detail: String,
+    // Set only in the summary.
+    #[serde(default)]
+    pub detail_parts: Option<MessageParts>,
     /// How long the condition has lasted, in milliseconds. Null if unknown.
     pub for_ms: Option<u64>,
     /// What happens next without operator action.
@@ -54,6 +59,12 @@ pub struct Help {
     pub when: String,
     /// The command line. Placeholders are in capitals.
     pub command: String,
+    /// The plan that the command resumes, if any.
+    #[serde(default)]
+    pub resumes: Option<PlanId>,
+    /// Whether the command requests a rollback. Null from an older daemon.
+    #[serde(default)]
+    pub rolls_back: Option<bool>,
     /// `None` if no other advice depends on the command, and after deserialization.
     #[serde(skip)]
     pub(crate) remedy: Option<Remedy>,
@@ -71,6 +82,8 @@ impl Help {
         Self {
             when: when.into(),
             command: command.into(),
+            resumes: None,
+            rolls_back: Some(false),
             remedy: None,
         }
     }
@@ -102,6 +115,7 @@ impl Wait {
             subject,
             plan: None,
             detail: detail.into(),
+            detail_parts: None,
             for_ms: None,
             next: None,
             left_ms: None,
@@ -123,6 +137,15 @@ impl Wait {
     /// Creates a condition on which an operator can act, but does not have to.
     pub fn offer(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         Self::new(WaitKind::Offer, code, Some(subject.to_string()), detail)
+    }
+
+    /// Splits the finished `detail`, and sets the fields that an older leader does not send.
+    pub fn complete(&mut self) {
+        self.detail_parts = MessageParts::of(&self.detail);
+        for help in self.help.iter_mut().filter(|it| it.rolls_back.is_none()) {
+            help.resumes = resumed_plan(&help.command);
+            help.rolls_back = Some(is_rollback_command(&help.command));
+        }
     }
 
     /// Returns whether the condition is a safety check that blocks a plan.
@@ -197,5 +220,32 @@ impl Wait {
             format!("if the host of {node} is permanently lost"),
             Remedy::RemoveNode(node.clone()),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggestions_of_an_older_leader_get_the_same_types() {
+        let typed = |help: &Help| (help.resumes, help.rolls_back);
+        let plan = PlanId(7);
+        for remedy in [
+            Remedy::Rollback(None),
+            Remedy::Restore(plan),
+            Remedy::Resume {
+                plan,
+                is_forward: true,
+            },
+            Remedy::RollFixed,
+        ] {
+            let help = remedy.help("now");
+            let released = serde_json::json!({ "when": help.when, "command": help.command });
+            let mut wait = Wait::offer("paused", &plan, "");
+            wait.help.push(serde_json::from_value(released).unwrap());
+            wait.complete();
+            assert_eq!(typed(&wait.help[0]), typed(&help), "{}", help.command);
+        }
     }
 }

@@ -8,9 +8,7 @@
 //! n1 failed: exit status 1; last log lines: «FIRST LINE | SECOND LINE»; more of the cause
 //! ```
 //!
-//! A quoted line never contains `»` or ` | `. To display a failure, remove every match of
-//! `(; )?last log lines: «([^»]*)»?`, which leaves the cause. Split the first match's second group
-//! at ` | ` to get the log. `split_log` and the web console both do this.
+//! A quoted line never contains `»` or ` | `, so `released_text::split_log` can separate the two again.
 
 /// Implements `Serialize` through `Display` and `Deserialize` through `FromStr`. A parse error
 /// becomes a deserialization error.
@@ -74,9 +72,9 @@ pub fn format_names(names: &[impl std::borrow::Borrow<str>]) -> String {
     }
 }
 
-const LOG_START: &str = "last log lines: «";
-const LOG_END: char = '»';
-const LOG_SEPARATOR: &str = " | ";
+pub(crate) const LOG_START: &str = "last log lines: «";
+pub(crate) const LOG_END: char = '»';
+pub(crate) const LOG_SEPARATOR: &str = " | ";
 /// The number of characters kept of each quoted log line.
 const LOG_LINE_MAX: usize = 160;
 
@@ -118,28 +116,10 @@ pub fn quote_log(lines: &[String]) -> Option<String> {
     (!lines.is_empty()).then(|| format!("{LOG_START}{}{LOG_END}", lines.join(LOG_SEPARATOR)))
 }
 
-pub fn quotes_log(message: &str) -> bool {
-    message.contains(LOG_START)
-}
-
-/// Splits a message into its text without any quoted log, and the lines of the first log.
-pub fn split_log(message: &str) -> (String, Vec<&str>) {
-    let (mut cause, mut log, mut rest) = (String::new(), Vec::new(), message);
-    while let Some((before, quoted)) = rest.split_once(LOG_START) {
-        cause.push_str(before.strip_suffix("; ").unwrap_or(before));
-        // The message may have been truncated inside the quotation.
-        let (lines, after) = quoted.split_once(LOG_END).unwrap_or((quoted, ""));
-        if log.is_empty() {
-            log.extend(lines.split(LOG_SEPARATOR));
-        }
-        rest = after;
-    }
-    (cause + rest, log)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::released_text::split_log;
 
     #[test]
     fn escape_sequences_are_removed_whole() {

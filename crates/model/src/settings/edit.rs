@@ -6,7 +6,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::mask::{describe_argument_change, mask_arguments, mask_values};
-use crate::base::text::split_log;
+use crate::released_text::split_log;
 
 /// The name of the arguments in a list of changed keys, as in an ecosystem file.
 const ARGUMENTS_KEY: &str = "args";

@@ -7,11 +7,11 @@
 //! runs one effect.
 
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::text::quotes_log;
 use aegis_updates_model::fleet::intent::{Goal, Intent, PermitKind};
 use aegis_updates_model::fleet::observation::{IntentResult, Rejoin, Report};
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::released_text::quotes_log;
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};

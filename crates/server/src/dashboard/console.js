@@ -19,6 +19,8 @@ const PLANS_PER_PAGE = 20;
 const JOURNAL_PAGES_PER_REFRESH = 5;
 const PLAN_LOG_LINES = 300;
 const NODE_LOG_LINES = 30;
+/** The classes of a failure that stops or prevents a rehearsal. */
+const STAGING_FAILURES = ["staging_failed", "disk_full"];
 /** The label and badge class of each plan status. */
 const STATUSES = {
   Pending: ["Pending", ""],
@@ -99,29 +101,22 @@ function dataFindings(plan) {
   });
 }
 
-/** @param {string} detail A plan's reason. That of a paused plan may be a code. */
-function explainCode(detail) {
-  return detail
-    .replace(/^rollback_would_lose_data$/, "the rehearsal found that requests would fail or a rollback would lose data")
-    .replace(/^data_lost \((.+)\)$/, "a loss of data was reported on $1");
-}
-
 /**
  * Shows the plan's reason, and any node failure that the reason does not include.
  * @param {Plan} plan
  */
 function reasons(plan) {
   const tone = plan.nodes.some((node) => node.class) || plan.status === "Failed" ? "bad" : "";
-  const show = (cause, text) =>
-    element("div", { className: `notice ${tone}` }, element("p", {}, ...withCode(cause)), ...logExcerpt(text));
+  const show = (cause, owner) =>
+    element("div", { className: `notice ${tone}` }, element("p", {}, ...withCode(cause)), ...logExcerpt(owner));
   const failed = plan.nodes.filter((node) => node.class && node.detail);
-  const isIncluded = (node) => plan.detail?.includes(causeOf(node.detail));
-  const others = groupNodes(plan, (node) => (failed.includes(node) && !isIncluded(node) ? [causeOf(node.detail)] : []));
+  const isIncluded = (node) => causeOf(plan).includes(causeOf(node));
+  const others = groupNodes(plan, (node) => (failed.includes(node) && !isIncluded(node) ? [causeOf(node)] : []));
   // The plan's copy of a node's log may be shortened.
-  const fullDetail = failed.find((node) => isIncluded(node) && plan.detail.includes(node.node))?.detail ?? plan.detail;
+  const withFullLog = failed.find((node) => isIncluded(node) && plan.detail.includes(node.node)) ?? plan;
   return [
-    ...(plan.detail ? [show(explainCode(causeOf(plan.detail)), fullDetail)] : []),
-    ...others.map(([cause, nodes]) => show(`On ${nodes}: ${cause}`, failed.find((node) => causeOf(node.detail) === cause).detail)),
+    ...(plan.detail ? [show(causeOf(plan), withFullLog)] : []),
+    ...others.map(([cause, nodes]) => show(`On ${nodes}: ${cause}`, failed.find((node) => causeOf(node) === cause))),
   ];
 }
 
@@ -250,9 +245,10 @@ function timeline(plan, records) {
  */
 function planLog(plan, records) {
   const described = records.filter((record) => record.told);
-  const rows = described.slice(-PLAN_LOG_LINES).map(({ at, actor, reason, told: sentence }) => {
+  const rows = described.slice(-PLAN_LOG_LINES).map((record) => {
+    const { at, actor, reason, told: sentence } = record;
     // The plan's reason can be long, and is already shown above the timeline.
-    const [entry, shown] = [sentence, plan.detail ?? ""].map(causeOf);
+    const [entry, shown] = [causeOf(record, "told"), causeOf(plan)];
     const text = entry === shown ? entry.split(": ")[0] : shown ? entry.replace(`: ${shown}`, "") : entry;
     const by = actor.startsWith("member") ? "" : ` (${person(actor)})`;
     const why = reason && !sentence.includes(reason) ? `: ${reason}` : "";
@@ -301,7 +297,7 @@ async function planView(id, summary) {
  * @returns {string}
  */
 function rehearsalResult(plan, node, reported) {
-  const failure = node.detail?.includes("rehears") ? [causeOf(node.detail)] : [];
+  const failure = STAGING_FAILURES.includes(node.class) && node.detail ? [causeOf(node)] : [];
   const findings = [...(reported ? [reported] : []), ...failure, ...node.findings.map((it) => it.text)];
   if (findings.length) return findings.map(capital).join("\n");
   if (plan.data_policy?.skip_rehearsal) return "Skipped";
@@ -333,7 +329,7 @@ async function nodeView(name) {
   /** @type {Plan | undefined} */
   const plan = plans.find(({ kind, nodes }) => kind === "update" && nodes.some(isThisNode));
   const progress = plan?.nodes.find(isThisNode);
-  const health = node.healthy ? "Healthy" : capital(causeOf(node.remarks.unwell ?? "unhealthy"));
+  const health = node.healthy ? "Healthy" : capital(node.unwell_parts?.cause ?? node.remarks.unwell ?? "unhealthy");
   const rotation = node.ready && !node.drained ? "in rotation" : "out of rotation";
   const follower = node.voter ? "Follower" : "Learner";
   const previous = progress?.status === "Updated" ? progress.rollback_target?.version : null;
@@ -349,7 +345,7 @@ async function nodeView(name) {
     ["Mode", node.watched ? "Observe-only" : null],
     ["Marked down", node.marked_down],
     ["Drift", node.drifted],
-    ["Problem", causeOf(node.remarks.trouble ?? "")],
+    ["Problem", node.trouble_parts?.cause ?? node.remarks.trouble],
     ["Missing data", node.remarks.data?.missing.join(", ")],
     ["Lost data", node.losses?.map(describeLoss).join("\n")],
     ["Last update", plan && element("span", {}, link(`${plan.id}: ${planTitle(plan)}`, `#${plan.id}`), " ", statusBadge(plan))],

@@ -88,7 +88,7 @@ function told(ms) {
 
 const few = (names) => (names.length > 7 ? `${names.slice(0, 5).join(", ")} and ${names.length - 5} more` : names.join(", "));
 const canOperate = () => ["operator", "admin"].includes(role);
-const serves = (node) => node.doing === "serving";
+const serves = (node) => node.is_serving;
 const person = (actor) => actor.replace(/^(token|person) /, "");
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
@@ -115,18 +115,16 @@ function fill(parent, children) {
 /** @type {(message: string) => (string | Node)[]} Formats the commands and settings that a message marks with backticks. */
 const withCode = (message) => message.split("`").map((part, index) => (index % 2 ? element("code", {}, part) : part));
 
-/** Matches the log that a failure message quotes. `base::text` in the core crate defines the format. */
-const QUOTED_LOG = /(?:; )?last log lines: «([^»]*)»?/g;
-
-/** @type {(text: string) => string} */
-const causeOf = (text) => text.replace(QUOTED_LOG, "");
+/** @type {(owner: object, field?: string) => string} Returns a text field in words, without the log that it quotes. */
+const causeOf = (owner, field = "detail") => owner[`${field}_parts`]?.cause ?? owner[field] ?? "";
 
 /**
- * @param {string} text
- * @returns {Node[]} The log lines in a failure's text, collapsed, or nothing if it has none.
+ * @param {?object} owner
+ * @param {string} field
+ * @returns {Node[]} The log lines that a text field quotes, collapsed, or nothing if it has none.
  */
-function logExcerpt(text) {
-  const log = [...text.matchAll(QUOTED_LOG)][0]?.[1].replaceAll(" | ", "\n");
+function logExcerpt(owner, field = "detail") {
+  const log = owner?.[`${field}_parts`]?.log.join("\n");
   const parts = [element("summary", {}, "Database log"), element("pre", {}, log)];
   return log ? [element("div", {}, element("details", { className: "excerpt" }, ...parts))] : [];
 }
@@ -139,7 +137,7 @@ function outlook(wait) {
 function sentence(wait) {
   const named = wait.subject && wait.detail.startsWith(wait.subject);
   const since = wait.for_ms >= 1000 ? ` (for ${told(wait.for_ms)})` : "";
-  return [`${causeOf(named ? wait.detail : capital(wait.detail))}${since}.`, ...outlook(wait)].join(" ");
+  return [`${named ? causeOf(wait) : capital(causeOf(wait))}${since}.`, ...outlook(wait)].join(" ");
 }
 
 function command(help) {
@@ -159,7 +157,7 @@ function showWaits({ verdict, waits }) {
   const parts = shown.slice(0, WAITS_SHOWN).map((wait, number) => {
     // The headline says the first one already.
     const said = verdict === "attention" && number === 0
-      ? outlook(wait).map((text) => line(text)) : [line(sentence(wait)), ...logExcerpt(wait.detail)];
+      ? outlook(wait).map((text) => line(text)) : [line(sentence(wait)), ...logExcerpt(wait)];
     return element("div", {}, ...said, ...wait.help.map(command));
   }).filter((wait) => wait.childNodes.length > 0);
   const more = shown.length - WAITS_SHOWN;
@@ -275,7 +273,7 @@ const isUnreachable = (name) => unreachable.has(name);
 
 /** A new leader has no reports at first, so a missing first report counts only once the cluster waits for it. */
 function findUnreachable({ nodes, waits, verdict }) {
-  const isOverdue = (node) => node.doing !== "no report yet" || verdict === "no_quorum"
+  const isOverdue = (node) => !node.awaits_report || verdict === "no_quorum"
     || waits.some((wait) => wait.code === "daemon_silent" && wait.subject === node.node);
   return new Set(nodes.filter((node) => node.in_balancer == null && isOverdue(node)).map((node) => node.node));
 }
@@ -361,8 +359,8 @@ function showActs(summary) {
     return ask("POST", `/plans/${live}/resume`, { body: { direction: "forward" }, reason });
   });
   // What still holds it up would pause it again at once.
-  const helps = summary.waits.flatMap((wait) => wait.help).map((help) => `${help.command} `);
-  if (helps.some((help) => help.includes(`plan resume ${live} `))) {
+  const helps = summary.waits.flatMap((wait) => wait.help);
+  if (live && helps.some((help) => help.resumes === live)) {
     acts.push(button("Resume", live, "Resume this plan?", "The plan continues from where it was paused.", goOn));
   }
   const losses = summary.waits.filter((wait) => wait.code === "data_lost");
@@ -370,7 +368,7 @@ function showActs(summary) {
     "This clears the alert and recovers nothing. Enter the lost data again first.",
     (reason) => ask("POST", `/nodes/${node}/acknowledge-loss`, { reason }))));
   // A rollback recovers no lost data, so it is offered beside a loss only if another problem calls for it.
-  const isBeside = !live && losses.length > 0 && !helps.some((help) => help.includes(" rollback "));
+  const isBeside = !live && losses.length > 0 && !helps.some((help) => help.rolls_back);
   const isBack = summary.verdict === "going_back";
   if (update && !isBack && !isBeside && !update.past_no_return && (live === update.plan || (!live && update.back.length > 0))) {
     const lost = update.gives_up_writes_on.length
@@ -386,14 +384,14 @@ function showActs(summary) {
 // An update that did not stay must not look like a quiet day, however well the nodes are now.
 function showLast({ newest_update: update, not_begun: tried, verdict, progress }) {
   const parts = [];
-  const tell = (plan, what, why, isSetback) => parts.push(
+  const tell = (plan, what, owner, field, isSetback) => parts.push(
     element("p", {}, element(isSetback ? "strong" : "span", { textContent: what }), " ",
       element("a", { href: `#${plan}`, textContent: "View steps" })),
-    ...(why ? [element("p", {}, "Reason: ", ...withCode(causeOf(why))), ...logExcerpt(why)] : []));
+    ...(owner[field] ? [element("p", {}, "Reason: ", ...withCode(causeOf(owner, field))), ...logExcerpt(owner, field)] : []));
   const ago = ({ ended_ms_ago: ms }) => (ms < 5000 ? "just now" : `${told(ms)} ago`);
   const isShown = !progress && ["ok", "attention"].includes(verdict);
   if (isShown && tried) {
-    tell(tried.plan, `The update to ${tried.to} failed ${ago(tried)}, before any node was changed.`, tried.why, true);
+    tell(tried.plan, `The update to ${tried.to} failed ${ago(tried)}, before any node was changed.`, tried, "why", true);
   } else if (isShown && update?.ended_ms_ago != null) {
     const ends = { Failed: "failed", Cancelled: "was cancelled" };
     const undone = update.back.length ? "was not fully rolled back"
@@ -401,21 +399,22 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
     const end = update.taken_back_by ? undone : ends[update.status];
     const what = end ? `The update to ${update.to} ${end} ${ago(update)}.`
       : `Last update: ${update.from} → ${update.to}, ${ago(update)}, by ${update.by}.`;
-    tell(update.taken_back_by ?? update.plan, what, update.detail, Boolean(end));
+    tell(update.taken_back_by ?? update.plan, what, update, "detail", Boolean(end));
   }
   fill($("last"), parts);
 }
 
 // What stands before the first colon is what happened, and the rest is why.
-function showHeader({ verdict, headline, progress, beside, cluster, nodes, waits, stale_ms: stale }) {
+function showHeader(summary) {
+  const { verdict, headline, progress, beside, cluster, nodes, waits, stale_ms: stale } = summary;
   // A plan tolerates an unreachable host for a while before the verdict changes.
   const lost = ["updating", "restarting", "going_back"].includes(verdict)
     ? nodes.filter((node) => isUnreachable(node.node) && !node.marked_down).map((node) => node.node) : [];
   document.querySelector("header").className = lost.length ? "warn" : COLOURS[verdict] ?? "";
   document.title = `${WORDS[verdict]} · ${cluster}`;
-  const [what, ...why] = verdict === "attention" ? causeOf(headline).split(": ") : [headline];
+  const [what, ...why] = verdict === "attention" ? causeOf(summary, "headline").split(": ") : [headline];
   if (lost.length) why.push(`${few(lost)} ${lost.length === 1 ? "is" : "are"} unreachable.`);
-  fill($("why-log"), verdict === "attention" ? logExcerpt(waits[0]?.detail ?? "") : []);
+  fill($("why-log"), verdict === "attention" ? logExcerpt(waits[0]) : []);
   const isAsked = verdict === "ok" && waits.some((wait) => wait.code === "not_approved");
   const meaning = isAsked ? "An update is awaiting approval. See below." : MEANINGS[verdict];
   const words = { cluster, verdict: WORDS[verdict], what, why: why.join(": "), meaning };
@@ -437,7 +436,7 @@ async function showJournal() {
   $("journal").querySelector("tbody").replaceChildren(...page.records.map((record) => {
     const who = record.actor.startsWith("member") ? "the cluster" : person(record.actor);
     const why = record.reason && !record.told?.includes(record.reason) ? ` (${record.reason})` : "";
-    const cells = [new Date(record.at).toLocaleString(), who, causeOf(record.told ?? record.fact.fact) + why];
+    const cells = [new Date(record.at).toLocaleString(), who, (causeOf(record, "told") || record.fact.fact) + why];
     return element("tr", {}, ...cells.map((text) => element("td", { textContent: text })));
   }));
 }

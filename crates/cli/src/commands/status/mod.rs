@@ -20,8 +20,8 @@ use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_cluster::advice::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
 use aegis_updates_model::base::duration::format_duration;
-use aegis_updates_model::base::text::{format_names, split_log};
-use aegis_updates_model::released_text::{explain_code, has_cause};
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::released_text::{explain_code, has_cause, split_log};
 
 use super::compat;
 use crate::exit::Exit;

@@ -41,7 +41,7 @@ fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
             .push(node);
     }
     let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|((doing, _), group)| (*doing == "serving", group.len()));
+    groups.sort_by_key(|(_, group)| (group.iter().all(|it| it.is_serving), group.len()));
     let rows = groups
         .into_iter()
         .flat_map(|((doing, version), group)| match group.len() {
@@ -85,6 +85,8 @@ fn large_cluster_lists_exceptions_first() {
             "serving"
         }
         .to_owned(),
+        is_serving: number != 977,
+        awaits_report: false,
         is_failing: false,
         in_balancer: None,
         marked_down: false,
@@ -105,6 +107,8 @@ fn long_version_is_truncated() {
         node: "db1".parse().unwrap(),
         version: Some("1".repeat(900_000)),
         doing: "serving".to_owned(),
+        is_serving: true,
+        awaits_report: false,
         is_failing: false,
         in_balancer: None,
         marked_down: false,
