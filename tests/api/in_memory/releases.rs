@@ -88,6 +88,30 @@ async fn version_without_url_uses_release_source() {
 }
 
 #[tokio::test]
+async fn repository_url_may_omit_the_slash_of_its_allowed_origin() {
+    let server = TestServer::new();
+    let settings = json!({ "url_allow": ["https://ok.example/signed/"] });
+    let response = server
+        .send_as_admin("POST", "/cluster/settings", &settings)
+        .await;
+    assert_eq!(response.status, 200, "{}", response.body);
+    for (url, is_allowed) in [
+        ("https://ok.example/signed", true),
+        ("https://ok.example/signed/", true),
+        ("https://ok.example/sign", false),
+    ] {
+        let trust = json!({ "url": url, "root": "{}" });
+        let response = server.send_as_admin("POST", "/roots", &trust).await;
+        assert_eq!(
+            response.status == 200,
+            is_allowed,
+            "{url}: {}",
+            response.body
+        );
+    }
+}
+
+#[tokio::test]
 async fn trusted_repository_requires_signed_releases() {
     let server = TestServer::new();
     let read = async |path| server.send(Some(Role::Viewer), "GET", path, "").await;

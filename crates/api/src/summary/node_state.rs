@@ -58,7 +58,8 @@ fn step_remaining_ms(node: &Node, state: &State) -> Option<u64> {
     };
     match step {
         progress::Step::Drained => plan.drain_expiry?.run_ms.checked_sub(state.run_ms()),
-        progress::Step::Soaking => {
+        // The soak starts again after a crash or a failed probe, at a time that only the host knows.
+        progress::Step::Soaking if progress.crashes == 0 && node.healthy == Some(true) => {
             let elapsed_ms = state.run_ms().saturating_sub(progress.since_run_ms);
             plan.strategy.deadlines.soak.0.checked_sub(elapsed_ms)
         }

@@ -5,16 +5,19 @@
 //! release before the node restarts. `Exit::Reached` means success.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
-use aegis_updates_api::client::PlanQuery;
+use aegis_updates_api::client::{Error, PlanQuery};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
 use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Resume};
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::released_text::explain_code;
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use tokio::time::{Instant, sleep};
 
 use super::edit::{self, EditArgs};
 use super::preview::preview;
@@ -27,6 +30,8 @@ use crate::options::data_policy::{DataArgs, RollbackDataArgs};
 use crate::output::{Column, columns};
 use crate::session::{CommandResult, Session};
 use crate::{confirm, output};
+
+const QUORUM_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -108,6 +113,8 @@ pub enum PlanVerb {
     ///
     /// A node in progress is finished or reverted first. No further node is updated until you run
     /// `aegis-updates plan resume`.
+    ///
+    /// With --timeout, the command waits that long for a quorum.
     Pause {
         /// Plan to pause [default: the active plan]
         plan: Option<String>,
@@ -267,7 +274,9 @@ pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
         PlanVerb::Explain { plan } => status::explain(session, Some(plan)).await,
         PlanVerb::Pause { plan } => {
             let plan = resolve_id(session, plan).await?;
-            print_outcome(session, &session.client.pause_plan(&plan).await?).await
+            let timeout = session.globals.timeout.map(Millis::as_duration);
+            let pause = || session.client.pause_plan(&plan);
+            print_outcome(session, &await_quorum(timeout, pause).await?).await
         }
         PlanVerb::Edit(args) => edit::edit(session, *args).await,
         PlanVerb::Diff { plan, other } => match other {
@@ -458,6 +467,22 @@ pub(crate) async fn resolve_id(
     })
 }
 
+/// Repeats a request that fails for lack of a quorum, and so has changed nothing, until `timeout`.
+async fn await_quorum<T, F: Future<Output = Result<T, Error>>>(
+    timeout: Option<Duration>,
+    request: impl Fn() -> F,
+) -> Result<T, Error> {
+    let started = Instant::now();
+    loop {
+        let result = request().await;
+        let is_leaderless = matches!(&result, Err(Error::Refused(it)) if it.is_leaderless());
+        if !is_leaderless || started.elapsed() >= timeout.unwrap_or_default() {
+            return result;
+        }
+        sleep(QUORUM_POLL_INTERVAL).await;
+    }
+}
+
 /// Returns the first active plan, or else the newest. Returns `None` if no plan exists.
 pub(crate) async fn active_or_newest(
     session: &Session,
@@ -473,4 +498,39 @@ pub(crate) async fn active_or_newest(
     };
     let response: Plans = session.client.plans(&newest).await?;
     Ok(response.plans.into_iter().next())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use aegis_updates_api::client::ErrorResponse;
+    use aegis_updates_api::problem::Problem;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_timeout_waits_and_only_for_a_quorum() {
+        let hour = Some(Duration::from_secs(3_600));
+        for (timeout, code, succeeds) in [
+            (hour, "quorum_lost", true),
+            (None, "quorum_lost", false),
+            (hour, "wrong_status", false),
+        ] {
+            let body = Problem {
+                success: false,
+                error: String::new(),
+                code: code.to_owned(),
+                details: serde_json::Value::Null,
+                remedy: String::new(),
+            };
+            let refusal = Cell::new(Some(Error::Refused(ErrorResponse { status: 503, body })));
+            let request = || std::future::ready(refusal.take().map_or(Ok(()), Err));
+            assert_eq!(
+                await_quorum(timeout, request).await.is_ok(),
+                succeeds,
+                "{code}"
+            );
+        }
+    }
 }

@@ -104,14 +104,16 @@ async fn run(
     session: &Session,
     id: &str,
     expected: PlanStatus,
-    printer: EventPrinter,
+    mut printer: EventPrinter,
 ) -> CommandResult {
     let deadline = session
         .globals
         .timeout
         .map(|timeout| Instant::now() + timeout.as_duration());
     // A failed or stale response is not conclusive here. `follow` retries such requests.
-    if let Ok(initial) = plan_response(session, id).await
+    let initial = plan_response(session, id).await;
+    printer.formatter.is_hard_fork = initial.as_ref().is_ok_and(|it| it.plan.strategy.hard_fork);
+    if let Ok(initial) = initial
         && initial.stale_ms.is_none()
         && initial.plan.status == PlanStatus::Pending
     {
@@ -382,6 +384,8 @@ pub struct Teller {
     /// The last node failure that was printed. The plan's records repeat it.
     failure: Option<String>,
     repeats: status::Repeats,
+    /// A hard fork takes every node down, so it is expected to leave no member for a transfer.
+    is_hard_fork: bool,
 }
 
 impl Teller {
@@ -389,6 +393,9 @@ impl Teller {
     /// line. Repeats occur when a paused plan resumes.
     pub fn tell(&mut self, record: &Record) -> Option<String> {
         let fact = record.fact.to_fact().filter(is_relevant)?;
+        if self.is_hard_fork && matches!(fact, Fact::HandoffFailed { target: None, .. }) {
+            return None;
+        }
         let description = fact
             .sentence()
             .filter(|text| self.previous.as_ref() != Some(text))?;
@@ -600,6 +607,26 @@ mod tests {
             assert_eq!(reader.next().await, Some(expected), "split at {at}");
             assert_eq!(reader.next().await, None);
         }
+    }
+
+    #[test]
+    fn hard_fork_omits_only_the_transfer_that_has_no_target() {
+        let is_told = |is_hard_fork, target: Option<u64>| {
+            let record = serde_json::json!({
+                "index": 1, "ordinal": 0, "term": 1, "run_ms": 0, "actor": "member 1", "chain": "0".repeat(64),
+                "fact": { "fact": "handoff_failed", "target": target, "reason": "", "tries": 1 },
+            });
+            let mut teller = Teller {
+                is_hard_fork,
+                ..Teller::default()
+            };
+            teller
+                .tell(&serde_json::from_value(record).unwrap())
+                .is_some()
+        };
+        assert!(!is_told(true, None));
+        assert!(is_told(true, Some(2)));
+        assert!(is_told(false, None));
     }
 
     #[tokio::test]

@@ -63,7 +63,7 @@ impl Step {
             Self::Draining => "draining",
             Self::Drained => "drained",
             Self::Flushing => "flushing data to disk",
-            Self::BackingUp => "backing up",
+            Self::BackingUp => "preparing the binary",
             Self::Swapping => "preparing to restart",
             Self::Restarting => "restarting",
             Self::Verifying => "being verified",

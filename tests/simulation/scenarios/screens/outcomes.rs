@@ -15,6 +15,7 @@ use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
+use aegis_updates_model::plans::{plan, progress};
 use aegis_updates_model::releases::quarantine::Cause;
 
 use super::*;
@@ -282,6 +283,42 @@ fn estimate_omits_only_the_waits_that_hosts_skip() {
         deduct_skipped_waits(&mut preview, &spec, version);
         assert_eq!(full_ms - preview.takes_ms, saved_ms);
     }
+}
+
+#[test]
+fn soak_counts_down_only_until_a_crash() {
+    let world = completed();
+    let leader = world.log.leader.unwrap();
+    let soak_left_ms = |crashes| {
+        let mut state = world.member(leader).state.clone();
+        let run_ms = state.run_ms();
+        let mut plan = state.plans.values().next_back().unwrap().clone();
+        plan.status = plan::Status::InProgress;
+        let name = plan.nodes.keys().next().unwrap().clone();
+        let node = plan.nodes.get_mut(&name).unwrap();
+        node.status = progress::Status::Updating {
+            step: Some(progress::Step::Soaking),
+        };
+        node.since_run_ms = run_ms;
+        node.crashes = crashes;
+        state.plans.insert(plan);
+        let hosts = world.view(leader).hosts.into_iter();
+        let inputs = SummaryInputs {
+            cluster: "c".to_owned(),
+            hosts: hosts.map(|(name, host)| (name, host.into())).collect(),
+            waits: Vec::new(),
+            has_leader: true,
+            peer_error: None,
+            wall_ms: state.head.clock.wall_ms,
+        };
+        let read = StateRead {
+            state: Arc::new(state),
+            stale_ms: None,
+        };
+        Summary::new(&read, inputs).nodes[0].left_ms
+    };
+    assert!(soak_left_ms(0).is_some());
+    assert_eq!(soak_left_ms(1), None);
 }
 
 #[test]
