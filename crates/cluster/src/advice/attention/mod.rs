@@ -126,8 +126,10 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     down_hosts::suggest_mark_down(state, view, &mut waits);
     down_hosts::withhold_early_removal(state, view, &mut waits);
     name_shared_instances(state, &mut waits);
-    // A host's advice to downgrade its neighbours follows the rollback that `mixed` suggests for them.
-    waits.sort_by_key(|wait| (wait.kind, advises_downgrade(&wait.detail)));
+    // A rollback is safer than the downgrade that a host advises for its neighbours.
+    let mut helps = waits.iter().flat_map(|wait| &wait.help);
+    let can_roll_back = helps.any(|help| matches!(help.remedy, Some(Remedy::Rollback(_))));
+    waits.sort_by_key(|wait| (wait.kind, can_roll_back && advises_downgrade(&wait.detail)));
     waits
 }
 
