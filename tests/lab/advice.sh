@@ -25,6 +25,14 @@ type_printed_rolls() {
     done
 }
 
+# Without a terminal and `--yes`, the set-up ends at its question.
+decline_set_up_without_export() {
+    set_up
+    sed -i '/^\[database\]/a carry_secrets = false' /etc/aegis-updates/axonml.toml
+    exits_with 3 aegis-updates adopt --set-up < /dev/null > declined.log 2>&1
+    tr -s ' \n' ' ' < declined.log | grep 'forbids an export'
+}
+
 restart_edited_node() { plan restart --nodes axonml "${FAST[@]}"; }
 
 apply_edit() {

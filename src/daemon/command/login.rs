@@ -92,11 +92,10 @@ pub async fn missing_login_warning(
     let file = file.unwrap_or_else(|| credentials::default_path(&adopted.path));
     let stored = Credentials::from_file(&file).ok();
     for login in [None, stored.as_ref(), adopted.environment_login.as_ref()] {
-        if !matches!(
-            login::test(config, login).await,
-            Ok(Access::LoginRequired | Access::Rejected(_))
-        ) {
-            return None;
+        match login::test(config, login).await {
+            Ok(Access::LoginRequired | Access::Rejected(_)) => {}
+            Ok(Access::Granted) => return None,
+            Err(cause) => return Some(format!("failed to test the database's login: {cause}")),
         }
     }
     let consequence = match mode {

@@ -21,6 +21,12 @@ const UNCERTAIN_SECTION_IS_CONFIGURED: &str =
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
+fn set_up_warns_of_the_vault_before_its_question() {
+    Layout::boot_with_operator(Manager::Pm2, None).run("decline_set_up_without_export");
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
 fn advice_keeps_the_documents_and_the_production_settings() {
     let machine = Layout::boot_with_operator(Manager::Pm2, None);
     machine

@@ -64,6 +64,23 @@ pub async fn run(path: &Path) -> anyhow::Result<()> {
     Ok(exported.context("the database did not respond in time")??)
 }
 
+/// Returns the problem that `check` will report once the daemon runs with this configuration.
+pub(super) async fn lasting_problem(config: &Config, path: &Path, pid: u32) -> Option<String> {
+    if config.database.exports_at_shutdown() {
+        let (adapter, launch) = (host::adapter(config).ok()?, Launch::from_pid(pid)?);
+        let data_dir = config.database.data();
+        if !adapter
+            .as_aegis()
+            .ok()?
+            .keeps_secrets(&launch, data_dir.as_deref())
+            .await
+        {
+            return None;
+        }
+    }
+    check(config, path, Some(pid), false).await?.problem
+}
+
 /// Returns `None` for a database that is not Aegis, is not running, or has no daemon yet to cover it.
 pub(super) async fn check(
     config: &Config,

@@ -4,22 +4,32 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
+use aegis_updates_server::config::Config;
 use aegis_updates_server::daemon::adopt::GeneratedConfig;
-use aegis_updates_server::daemon::doctor::{check_clock, peer_warnings, warnings};
+use aegis_updates_server::daemon::doctor::{
+    check_clock, local_peer_warnings, peer_warnings, secret_warnings, warnings,
+};
 
 use crate::daemon::command::doctor::{self, Status};
 use crate::daemon::command::fail;
 use crate::daemon::command::local_daemon::{Daemon, REPEAT};
 use crate::daemon::command::login::{self, Mode};
 
-/// Prints each warning of `doctor` once, and returns them. Changes nothing.
-pub async fn warn(configs: &[&GeneratedConfig], mode: Mode) -> Result<BTreeSet<String>, Exit> {
+/// Prints each warning of `doctor` once, and returns them. Changes nothing. `exports` is set if the
+/// set-up will turn the export at shutdown on.
+pub async fn warn(
+    configs: &[&GeneratedConfig],
+    exports: bool,
+    mode: Mode,
+) -> Result<BTreeSet<String>, Exit> {
     let mut nodes = BTreeMap::<String, Vec<&str>>::new();
     for generated in configs {
-        let config = generated
-            .load()
-            .map_err(|error| fail(Exit::Configuration, error))?;
+        let mut config = load(generated)?;
+        if exports {
+            config.database.export_at_shutdown.get_or_insert(true);
+        }
         let mut found = Vec::from_iter(check_clock(&config));
+        found.extend(secret_warnings(&config, &generated.path, generated.node.pid).await);
         found.extend(login::missing_login_warning(generated, &config, mode).await);
         found.extend(
             warnings(&config, &generated.path)
@@ -40,9 +50,27 @@ pub async fn warn(configs: &[&GeneratedConfig], mode: Mode) -> Result<BTreeSet<S
     Ok(nodes.into_keys().collect())
 }
 
+/// Warns of the nodes that are missing from a `--peers` on a host that has no remote peers, and
+/// returns the warnings.
+pub async fn warn_of_local_peers(configs: &[GeneratedConfig]) -> Result<BTreeSet<String>, Exit> {
+    let databases = configs.iter().map(|it| Ok((load(it)?, it.node.pid)));
+    let databases = databases.collect::<Result<Vec<_>, Exit>>()?;
+    let warnings = BTreeSet::from_iter(local_peer_warnings(&databases).await);
+    for warning in &warnings {
+        note!("warning: {warning}");
+    }
+    Ok(warnings)
+}
+
+pub fn load(generated: &GeneratedConfig) -> Result<Config, Exit> {
+    generated
+        .load()
+        .map_err(|error| fail(Exit::Configuration, error))
+}
+
 /// Runs the checks of `doctor` for the nodes that are not members yet. A problem that the operator
 /// has seen as a warning is not reported again.
-pub async fn require_passed(daemons: &[Daemon], mut shown: BTreeSet<String>) -> Result<(), Exit> {
+pub async fn require_passed(daemons: &[Daemon], shown: &mut BTreeSet<String>) -> Result<(), Exit> {
     let mut failures = String::new();
     for daemon in daemons.iter().filter(|daemon| daemon.cluster.is_none()) {
         for check in doctor::diagnose(&daemon.config, &daemon.path).await.checks {
@@ -66,13 +94,14 @@ pub async fn require_passed(daemons: &[Daemon], mut shown: BTreeSet<String>) -> 
     ))
 }
 
-/// Warns of nodes that are missing from another node's `--peers`. Only a member can read the others' arguments.
-pub async fn warn_of_peers(daemons: &[Daemon]) {
+/// Warns of nodes that are missing from another node's `--peers`. Only a member can read the
+/// arguments on other hosts.
+pub async fn warn_of_peers(daemons: &[Daemon], shown: &BTreeSet<String>) {
     let mut warnings = BTreeSet::new();
     for daemon in daemons {
         warnings.extend(peer_warnings(&daemon.config).await);
     }
-    for warning in warnings {
+    for warning in warnings.difference(shown) {
         note!("warning: {warning}");
     }
 }

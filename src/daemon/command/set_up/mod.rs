@@ -21,6 +21,7 @@ use aegis_updates_cli::commands::status;
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
 use aegis_updates_model::access::secret::JoinTicket;
+use aegis_updates_server::config::Config;
 use aegis_updates_server::config::check::host_is_local;
 use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::daemon::adopt::{
@@ -72,7 +73,7 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
         .then(|| read_ticket(globals))
         .transpose()?;
     let mode = Mode::after_confirmation(globals);
-    let shown = describe(&adoption, role, mode).await?;
+    let mut shown = describe(&adoption, role, mode).await?;
     aegis_updates_cli::ask(globals.yes, "Continue?").map_err(|failure| failure.report())?;
     if joins && ticket.is_none() {
         ticket = Some(read_ticket(globals)?);
@@ -86,7 +87,7 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
         changed |= configure(generated, adoption.exports_at_shutdown, mode).await?;
         daemons.push(prepare(generated).await?);
     }
-    checks::require_passed(&daemons, shown).await?;
+    checks::require_passed(&daemons, &mut shown).await?;
     let others = cluster::other_members(&daemons)?;
     let client = cluster::connect(daemons.iter().chain(&others))?;
     changed |= cluster::form(&daemons, &others, ticket.as_ref(), &client).await?;
@@ -109,7 +110,7 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     if !changed {
         note!("no change: already set up");
     }
-    checks::warn_of_peers(&daemons).await;
+    checks::warn_of_peers(&daemons, &shown).await;
     require_ready(&summary)?;
     wait_for_exports(&daemons).await?;
 
@@ -146,17 +147,22 @@ fn lock() -> anyhow::Result<File> {
 }
 
 fn has_member() -> bool {
-    adopt::installed_configs().iter().any(|(_, it)| {
-        let is_aegis = it.database.adapter == Adapter::Aegis;
-        is_aegis && !matches!(Identity::load(&it.node.data_dir, &it.node.name), Ok(None))
-    })
+    let installed = adopt::installed_configs();
+    installed
+        .iter()
+        .any(|(_, it)| it.database.adapter == Adapter::Aegis && is_member(it))
+}
+
+fn is_member(config: &Config) -> bool {
+    !matches!(
+        Identity::load(&config.node.data_dir, &config.node.name),
+        Ok(None)
+    )
 }
 
 /// A configuration from an earlier set-up of one host is not rewritten.
 fn require_reachable(generated: &GeneratedConfig) -> Result<(), Exit> {
-    let config = generated
-        .load()
-        .map_err(|error| fail(Exit::Configuration, error))?;
+    let config = checks::load(generated)?;
     if host_is_local(&config.listen.members_address()) {
         return Err(fail(Exit::Configuration, text::on_loopback(generated)));
     }
@@ -176,7 +182,18 @@ async fn describe(adoption: &Adoption, role: Role, mode: Mode) -> Result<BTreeSe
     for warning in &adoption.warnings {
         note!("warning: {warning}");
     }
-    checks::warn(&described, mode).await
+    // An interrupted run can leave a node that is adopted, but has not joined.
+    let mut checked = Vec::new();
+    for generated in &adoption.configs {
+        if !has_new || !generated.is_adopted || !is_member(&checks::load(generated)?) {
+            checked.push(generated);
+        }
+    }
+    let mut shown = checks::warn(&checked, adoption.exports_at_shutdown, mode).await?;
+    if role != Role::Joiner && adoption.other_hosts.is_empty() {
+        shown.extend(checks::warn_of_local_peers(&adoption.configs).await?);
+    }
+    Ok(shown)
 }
 
 /// A join token gives root on every host, so it is never an argument and is never shown.

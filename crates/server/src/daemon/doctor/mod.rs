@@ -41,7 +41,7 @@ use self::member::{
     other_nodes, stopped_daemon_findings,
 };
 pub use self::member::{is_daemon_running, is_restarting};
-pub use self::replication::peer_warnings;
+pub use self::replication::{local_peer_warnings, peer_warnings};
 use super::identity::Identity;
 use super::{damage, host, login};
 use crate::config::Config;
@@ -207,6 +207,14 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
         });
     }
     findings
+}
+
+/// Returns the warnings of `run_checks` about secrets, which need neither a daemon nor a written
+/// configuration. `pid` is the database's process.
+pub async fn secret_warnings(config: &Config, path: &Path, pid: u32) -> Vec<String> {
+    let at_reboot = super::shutdown_export::lasting_problem(config, path, pid).await;
+    let lost = names::describe_lost(&super::data_helper::helper(config, path)).await;
+    at_reboot.into_iter().chain(lost).collect()
 }
 
 /// Returns a function that runs the host checks for a plan preview and lists the problems. That

@@ -7,6 +7,8 @@ use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{Node, Nodes};
 use aegis_updates_host::protection::rows::compare_all;
 use aegis_updates_host_database::adapter::{Adapter, Peer};
+use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_node::data::row_gaps::RowFinding;
@@ -56,6 +58,31 @@ pub async fn peer_warnings(config: &Config) -> Vec<String> {
     let lists = async { read_lists(config, &*host::adapter(config).ok()?).await };
     let problems = lists.await.map(|it| it.problems()).unwrap_or_default();
     problems.iter().map(ToString::to_string).collect()
+}
+
+/// Returns the same warnings before a cluster exists, given the configuration and process of every
+/// database. None of them may have a peer on another host.
+pub async fn local_peer_warnings(databases: &[(Config, u32)]) -> Vec<String> {
+    let mut members = Vec::new();
+    for (config, pid) in databases {
+        let (Some(launch), Ok(adapter)) = (Launch::from_pid(*pid), host::adapter(config)) else {
+            return Vec::new();
+        };
+        if adapter.accepts_replication().await == Some(false) {
+            return Vec::new();
+        }
+        let peers = CommandLine::of(&launch).peers;
+        members.push(Member {
+            name: config.node.name.to_string(),
+            address: resolve(host_and_port(config.database.told_address())).await,
+            peers: Some(join_all(peers.iter().map(|it| resolve(it))).await),
+        });
+    }
+    // A cluster lists its nodes by name.
+    members.sort_by(|a, b| a.name.cmp(&b.name));
+    let problems =
+        (0..members.len()).flat_map(|own| PeerLists::new(members.clone(), own).problems());
+    problems.map(|it| it.to_string()).collect()
 }
 
 /// Aegis has no route for its `--peers`, so each daemon reports them in its health sample.

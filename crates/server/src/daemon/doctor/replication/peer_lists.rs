@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 /// A `host:port`, as this host resolves it.
+#[derive(Clone)]
 pub(super) struct Address {
     pub text: String,
     pub resolved: Vec<SocketAddr>,
@@ -29,6 +30,7 @@ impl Address {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Member {
     pub name: String,
     pub address: Address,
