@@ -266,13 +266,10 @@ async fn unreadable_record_prevents_a_second_request() {
     let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
     let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
     manager.cache().identity = Some(process);
-    let write_empty = |modified| {
-        let record = std::fs::File::create(path.join("told-to-end.json")).unwrap();
-        record.set_modified(modified).unwrap();
-    };
+    let write_empty = || std::fs::File::create(path.join("told-to-end.json")).unwrap();
     // The service rejects a request that reaches it.
     let request = || manager.request_stop(process, Duration::MAX, true);
-    write_empty(std::time::SystemTime::now());
+    write_empty();
     request().await.unwrap();
     assert!(manager.is_stopping().await);
 
@@ -280,7 +277,7 @@ async fn unreadable_record_prevents_a_second_request() {
     manager.forget_overdue_stop(true).await.unwrap();
     request().await.unwrap_err();
 
-    write_empty(std::time::UNIX_EPOCH);
+    write_empty().set_modified(std::time::UNIX_EPOCH).unwrap();
     assert!(!manager.is_stopping().await);
     request().await.unwrap_err();
 }

@@ -12,6 +12,7 @@ fn awaiting_exit() -> Harness {
     harness.apply_intent(update());
     assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
     harness.unhealthy.insert(new().digest);
+    harness.run_for(1_000);
     let refusal = Failure {
         is_refusal: true,
         ends_with_process: true,
