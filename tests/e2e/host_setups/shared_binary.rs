@@ -29,7 +29,7 @@ fn file_goes_back_unless_another_database_has_run_it() {
     );
 }
 
-/// When `b` is stopped, the shared file holds the release, and its wrapper has no mount yet.
+/// When the second node is stopped, the shared file holds the release, and its wrapper has no mount yet.
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn looping_wrapper_does_not_restart_the_shared_file() {

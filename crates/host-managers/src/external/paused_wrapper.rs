@@ -1,8 +1,8 @@
 //! Pauses a wrapper that the start lock cannot hold, from just before the database's signal until
 //! systemd stops the unit.
 //!
-//! A wrapper that has run since before its node's move lacks the unit's mount. It would restart the
-//! shared file, which is never locked and may already hold the release. systemd follows its signal with
+//! A node's private copy is mounted when its unit starts, so a running wrapper never sees the locked file.
+//! It would restart an earlier one, or the shared file with the release. systemd follows its signal with
 //! SIGCONT, so any stop of the unit ends the pause, also without a daemon.
 
 use aegis_updates_host_os::process::identity::ProcessIdentity;
@@ -11,7 +11,7 @@ use aegis_updates_host_os::storage::files::run_blocking;
 use rustix::process::Signal;
 
 use super::ExternalManager;
-use super::stop_plan::{Earlier, FollowUp, choose_stop};
+use super::stop_plan::{Earlier, FollowUp, Request, choose_stop};
 use crate::service::backend::{ServiceStatus, Wrapping};
 use crate::service::relocation::Relocation;
 use crate::service::systemd::stop_guard::wrappers;
@@ -42,16 +42,17 @@ impl ExternalManager {
         status: &ServiceStatus,
         stays_down: bool,
     ) -> Option<PausedWrapper> {
-        if status.wrapping == Wrapping::None || !self.starts_shared(status) {
+        if status.wrapping == Wrapping::None || self.install.shared().is_none() {
             return None;
         }
         let Relocation::Systemd { unit } = self.backend.relocation()? else {
             return None;
         };
         let paused = PausedWrapper(run_blocking(move || wrappers(&unit, database.pid)).await);
-        // The unit's own `ExecStop=` may need the wrapper, so the plan's script pauses it after that.
+        // The `stop` hook and the unit's own `ExecStop=` may need the wrapper. The plan's script pauses
+        // it after the latter.
         let plan = choose_stop(self.stop_facts(status, stays_down, Earlier::None));
-        if plan.follow_up == FollowUp::StopService {
+        if plan.follow_up == FollowUp::StopService && plan.request != Request::Hook {
             // The outermost comes first, because `runuser` stops itself when it sees its child stop.
             PausedWrapper::send(paused.0.iter().rev(), Signal::STOP);
         }

@@ -156,16 +156,14 @@ impl Systemd {
             lines.push("SuccessExitStatus=130 143".to_owned());
         }
         if guard == StopGuard::StopCommand
-            && let status = self.query_status(install).await?
-            && let Some(pid) = status.pid
+            && let Some(pid) = self.query_status(install).await?.pid
             && let Some(process) = ProcessIdentity::from_pid(pid)
         {
             let script = script_path(&self.unit);
             self.check_reloadable().await?;
             super::drop_in::write(&script, SCRIPT)?;
-            let starts_shared = status.program.is_some_and(|it| install.is_shared(&it));
             let parent = wrappers(&self.unit, pid).first().copied();
-            let wrapper = parent.filter(|_| starts_shared);
+            let wrapper = parent.filter(|_| install.shared().is_some());
             lines.extend(stop_command(&script, process, install.program(), wrapper));
         }
         self.add(DropIn::Stop, &(lines.join("\n") + "\n")).await
