@@ -28,51 +28,13 @@ pub(super) fn check_forecast(
         return Ok(());
     };
     check_node(state, view, plan, window, &node.name)?;
-    if !plan.strategy.hard_fork {
-        return check_start(state, view, plan, window);
-    }
     // A hard fork restarts its nodes together, so none may start unless all of them fit.
-    for (name, progress) in &plan.nodes {
+    for (name, progress) in plan.nodes.iter().filter(|_| plan.strategy.hard_fork) {
         if progress.status == Status::Staged {
             check_node(state, view, plan, window, name)?;
         }
     }
     Ok(())
-}
-
-/// Blocks the first node if the whole plan fits into a window, but not into the rest of this one.
-fn check_start(
-    state: &State,
-    view: &ClusterView,
-    plan: &Plan,
-    window: &Window,
-) -> Result<(), BlockedGate> {
-    let now = state.head.clock.wall_ms;
-    let has_started = plan.cost.first_drain_run_ms.is_some();
-    let Some(left_ms) = window.left_ms(now).filter(|_| !has_started) else {
-        return Ok(());
-    };
-    let mut paces = Vec::new();
-    for (name, progress) in &plan.nodes {
-        if progress.status == Status::Staged {
-            let sample = view.fresh_sample(name);
-            paces.push(sample.map(|it| it.remarks.pace()).unwrap_or_default());
-        }
-    }
-    let optional = balancer_waits::optional(plan, state.head.version);
-    let (at_once, deadlines) = (plan.strategy.max_unavailable, &plan.strategy.deadlines);
-    let needed_ms = estimate::duration(&paces, at_once, deadlines, &optional).0;
-    if needed_ms <= left_ms || needed_ms > window.length_ms() {
-        return Ok(());
-    }
-    let detail = format!(
-        "the plan takes about {} according to its rehearsals, and the update window {} closes in {}; it reopens in {}",
-        format_duration(needed_ms),
-        window.describe(),
-        format_duration(left_ms),
-        format_duration(window.begins_in_ms(now))
-    );
-    Err(BlockedGate::new(Gate::Window, detail))
 }
 
 fn check_node(

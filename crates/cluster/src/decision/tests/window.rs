@@ -8,12 +8,11 @@ use aegis_updates_model::plans::gates::Gate;
 use super::fixture::{Fixture, NOW};
 use crate::decision::gates;
 
-/// Returns a started plan whose window has 200 seconds left. Apart from its restart, a node needs 42.
+/// Returns a cluster whose window has 200 seconds left. Apart from its restart, a node needs 42.
 fn closing_window() -> Fixture {
     let mut fixture = Fixture::with_nodes(3);
     fixture.state.head.clock.wall_ms = NOW;
     fixture.plan().strategy.window = Some("wed 11:00-11:10".parse().unwrap());
-    fixture.plan().cost.first_drain_run_ms = Some(0);
     fixture
 }
 
@@ -45,22 +44,6 @@ fn node_starts_only_if_its_forecast_fits() {
     assert!(blockage(&mut fixture).ends_with("is too short for that"));
     fixture.plan().overridden.insert(Gate::Window);
     assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
-}
-
-#[test]
-fn plan_that_fits_into_one_window_starts_only_if_all_forecasts_fit() {
-    let mut fixture = closing_window();
-    fixture.plan().cost.first_drain_run_ms = None;
-    // The other restarts count with 5 seconds, and a whole window has 600.
-    for (restart_ms, is_blocked) in [(64_000, false), (64_001, true), (464_001, false)] {
-        remarks(&mut fixture, 3).restart_ms = Some(restart_ms);
-        let blockage = blockage(&mut fixture);
-        assert_eq!(
-            blockage.starts_with("the plan takes"),
-            is_blocked,
-            "{restart_ms}"
-        );
-    }
 }
 
 #[test]
