@@ -38,17 +38,9 @@ pub struct ClockHistory {
     /// The expiry times of release metadata that had passed before a correction. They are signed, so
     /// a correction cannot move them.
     pub expired_metadata: BTreeSet<u64>,
-    /// Needs cluster version 7.
+    /// How far the wall time has gone back beyond the recorded jumps. Needs cluster version 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    setback: Option<Setback>,
-}
-
-/// How far the wall time has gone back beyond the recorded jumps. The next forward jumps undo that.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-struct Setback {
-    length_ms: u64,
-    /// The leaders' monotonic time since the newest step back.
-    age_ms: u64,
+    setback_ms: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,10 +61,6 @@ impl ClockHistory {
         self.jumps.retain_mut(|jump| {
             jump.age_ms = jump.age_ms.saturating_add(elapsed_ms);
             jump.age_ms <= jump.length_ms.max(JUMP_ACCEPTED_AFTER.0)
-        });
-        self.setback.take_if(|setback| {
-            setback.age_ms = setback.age_ms.saturating_add(elapsed_ms);
-            setback.age_ms > JUMP_ACCEPTED_AFTER.0 || setback.length_ms == 0
         });
         if ahead_ms > CLOCK_SKEW_MAX.0 {
             self.jumps.push(Jump {
@@ -211,11 +199,8 @@ fn correct(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms:
     let mut setback_ms = 0;
     if to_ms - stamp_ms > CLOCK_SKEW_MAX.0 && allows_setback(state, stamp_ms) {
         setback_ms = to_ms - stamp_ms;
-        let setback = &mut state.head.clock_history.setback;
-        *setback = Some(Setback {
-            length_ms: setback_ms.saturating_add(setback.map_or(0, |it| it.length_ms)),
-            age_ms: 0,
-        });
+        let total_ms = state.head.clock_history.setback_ms.get_or_insert(0);
+        *total_ms = total_ms.saturating_add(setback_ms);
     }
     let to_ms = (to_ms - setback_ms).min(state.head.clock.wall_ms);
     context.facts.push(Fact::ClockCorrected {
@@ -236,16 +221,26 @@ fn correct(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms:
     state.head.clock_history.corrected_index = context.position.index;
 }
 
-/// Moves the stored times forward again if a jump from `from_ms` to `stamp_ms` follows a setback.
+/// Moves the stored times forward again if a jump from `from_ms` to `stamp_ms` covers the setback.
 /// Otherwise a period with slow clocks would expire every token and hold. Returns the new `from_ms`.
+///
+/// A shorter jump is either an outage or a partial correction. It moves only the holds, because a
+/// hold must not end early, and a token must not outlive its lifetime.
 fn undo_setback(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms: u64) -> u64 {
     let ahead_ms = stamp_ms.saturating_sub(from_ms);
-    let setback = state.head.clock_history.setback.as_mut();
-    let Some(setback) = setback.filter(|_| ahead_ms > CLOCK_SKEW_MAX.0) else {
+    let setback_ms = state.head.clock_history.setback_ms;
+    let Some(setback_ms) = setback_ms.filter(|_| ahead_ms > CLOCK_SKEW_MAX.0) else {
         return from_ms;
     };
-    let length_ms = setback.length_ms.min(ahead_ms);
-    setback.length_ms -= length_ms;
+    if ahead_ms.saturating_add(CLOCK_SKEW_MAX.0) < setback_ms {
+        let holds = state.head.holds.values_mut();
+        for hold in holds.filter(|hold| hold.until_wall_ms > from_ms) {
+            hold.until_wall_ms = hold.until_wall_ms.saturating_add(ahead_ms);
+        }
+        return from_ms;
+    }
+    state.head.clock_history.setback_ms = None;
+    let length_ms = setback_ms.min(ahead_ms);
     let to_ms = from_ms + length_ms;
     context.facts.push(Fact::ClockCorrected {
         from_wall_ms: from_ms,

@@ -130,10 +130,11 @@ fn cluster_that_was_formed_with_fast_clocks_follows_their_correction() {
     assert_eq!(set_clocks(&mut cluster, 1), START);
     assert_eq!(set_clocks(&mut cluster, corrected), corrected);
     assert_eq!(expiry(&cluster, "a"), corrected + HOUR);
-    // After a week, a forward step is an outage again.
-    tick_after(&mut cluster, 8 * DAY);
-    set_clocks(&mut cluster, corrected + 9 * DAY);
-    assert_eq!(expiry(&cluster, "a"), corrected + HOUR);
+    // An outage that is shorter than the setback extends the hold, but not the token.
+    let after_outage = corrected + 2 * DAY;
+    set_clocks(&mut cluster, after_outage);
+    assert_eq!(cluster.state.tokens["a"].expires_wall_ms, corrected + HOUR);
+    assert_eq!(active_holds(&cluster.state).count(), 1);
 }
 
 #[test]
@@ -141,17 +142,18 @@ fn period_with_slow_clocks_neither_ends_nor_revives_a_token_or_a_hold() {
     let mut cluster = formed();
     cluster.state.head.version = Cluster::SEVENTH;
     issue(&mut cluster, "expired", HOUR);
-    issue(&mut cluster, "before", DAY);
+    issue(&mut cluster, "before", 10 * DAY);
     tick_after(&mut cluster, 2 * HOUR);
     let now = START + 2 * HOUR;
     assert_eq!(set_clocks(&mut cluster, now - 30 * DAY), now - 30 * DAY);
+    tick_after(&mut cluster, 8 * DAY);
+    let now = now + 8 * DAY;
     issue(&mut cluster, "during", HOUR);
     assert_eq!(active_holds(&cluster.state).count(), 2);
     cluster.state = restore(all_rows(&cluster.state).unwrap().into_iter()).unwrap();
-    set_clocks(&mut cluster, now - DAY);
     assert_eq!(set_clocks(&mut cluster, now), now);
     let expiries = ["expired", "before", "during"].map(|id| expiry(&cluster, id));
-    assert_eq!(expiries, [START + HOUR, START + DAY, now + HOUR]);
+    assert_eq!(expiries, [START + HOUR, START + 10 * DAY, now + HOUR]);
 }
 
 #[test]
