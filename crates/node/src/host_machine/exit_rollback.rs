@@ -32,9 +32,11 @@ pub struct RollbackAtExit {
 enum Stage {
     /// Ends when the start lock is taken.
     Locking,
-    /// Ends when the target is installed, the attempts have failed, or another plan takes over.
+    /// Ends when the target is started, the attempts have failed, or another plan takes over.
     Locked { attempts: u32 },
-    /// The target was installed and did not start. Ends when the failed release is back, or cannot be.
+    /// Ends when the target responds, the verify timeout has passed, or another plan takes over.
+    Verifying { since_ms: u64 },
+    /// The target was installed and never responded. Ends when the failed release is back, or cannot be.
     Reinstalling,
     /// Starts the failed release again if it is down.
     Resuming,
@@ -52,9 +54,13 @@ impl Ledger {
     /// Whether a start lock serves only that rollback. The installed binary then matches the data, so
     /// the lock may be released while no daemon runs.
     pub fn locks_only_for_exit(&self) -> bool {
+        let is_changing = self.swapped || self.is_restarting() || self.is_restoring();
+        self.rollback_at_exit.is_some() && !is_changing
+    }
+
+    fn is_restarting(&self) -> bool {
         let work = self.work.as_ref();
-        let is_restarting = work.is_some_and(|it| it.past_commit_point && !it.is_answered());
-        self.rollback_at_exit.is_some() && !self.swapped && !is_restarting
+        work.is_some_and(|it| it.past_commit_point && !it.is_answered())
     }
 }
 
@@ -67,8 +73,13 @@ impl Host {
     }
 }
 
-/// Takes the lock again, because the previous daemon may have released it.
+/// Takes the lock again, because the previous daemon may have released it. The verify timeout starts over.
 pub(super) fn handle_daemon_start(context: &mut StepContext) {
+    let stage = context.ledger.rollback_at_exit.map(|it| it.stage);
+    if matches!(stage, Some(Stage::Verifying { .. })) {
+        let since_ms = context.now.ms;
+        enter(context, Stage::Verifying { since_ms });
+    }
     if context.ledger.rolls_back_at_exit() && context.ledger.locks_only_for_exit() {
         enter(context, Stage::Locking);
     }
@@ -82,6 +93,11 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let is_retry_due = context.now.ms >= context.memory.restore_retry_at_ms;
     if must_reinstall(context, &probe, pending) {
         return is_retry_due.then(|| reinstall(context, &probe, pending.failed));
+    }
+    if matches!(pending.stage, Stage::Verifying { .. })
+        && awaits_response(context, &probe, pending.target)
+    {
+        return None;
     }
     if installed != pending.failed && pending.stage != Stage::Unlocking {
         // A file that an operator has overwritten keeps its mode, and so the lock.
@@ -104,7 +120,7 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
                 .then(|| attempt(context, &probe, pending.target, attempts))
         }
         // The restore's start has released the lock, unless the files still need it.
-        Stage::Reinstalling => {
+        Stage::Verifying { .. } | Stage::Reinstalling => {
             context.ledger.rollback_at_exit = None;
             None
         }
@@ -118,19 +134,29 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     }
 }
 
-/// Whether the rollback has installed its target and failed to start it. The restore of a whole data
-/// directory is never undone, as in `fallback`.
+/// Whether the started target has yet to respond, and no plan has taken the node over.
+fn awaits_response(context: &StepContext, probe: &HealthProbe, target: Digest) -> bool {
+    let is_taken_over = is_superseded(context) || context.ledger.is_restarting();
+    probe.database.installed == Some(target) && !probe.responds() && !is_taken_over
+}
+
+/// Whether the rollback has installed its target, and that has failed to start or to respond in time. The
+/// restore of a whole data directory is never undone, as in `fallback`.
 fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackAtExit) -> bool {
     let ledger = &context.ledger;
     let is_due = match pending.stage {
         Stage::Locked { attempts } => {
-            attempts > 0 && ledger.recovery == Some(IsolatedRecovery::Restored)
+            attempts > 0 && ledger.swapped && ledger.recovery == Some(IsolatedRecovery::Restored)
+        }
+        Stage::Verifying { since_ms } => {
+            probe.at_ms.saturating_sub(since_ms) >= revert::deadlines(context).verify.0
+                && !probe.manager.stopped_by_operator
+                && !is_superseded(context)
         }
         Stage::Reinstalling => ledger.recovery.is_none(),
         Stage::Locking | Stage::Resuming | Stage::Unlocking => false,
     };
-    let is_unstarted =
-        ledger.swapped && probe.database.installed == Some(pending.target) && !probe.responds();
+    let is_unstarted = probe.database.installed == Some(pending.target) && !probe.responds();
     let is_idle = context.work().is_none_or(|work| work.is_answered());
     is_due && is_unstarted && is_idle && ledger.data_copy.is_none()
 }
@@ -202,9 +228,21 @@ pub(super) fn record_result(
             return;
         }
         (Effect::Start { .. }, _) if stage == Some(Stage::Resuming) => Stage::Unlocking,
+        (Effect::Start { .. }, Ok(_)) if is_reversible_attempt(context) => Stage::Verifying {
+            since_ms: context.now.ms,
+        },
         _ => return,
     };
     enter(context, next);
+}
+
+/// Whether the running restore is this rollback's own, and leaves the data directory in place. The ledger
+/// forgets a data-directory copy once its binary runs, so this must be decided at the start.
+fn is_reversible_attempt(context: &StepContext) -> bool {
+    let ledger = &context.ledger;
+    let stage = ledger.rollback_at_exit.map(|it| it.stage);
+    let is_attempt = matches!(stage, Some(Stage::Locked { attempts: 1.. }));
+    is_attempt && ledger.is_restoring() && ledger.data_copy.is_none()
 }
 
 /// Schedules the rollback that was just refused, if it was automatic and the node has failed.
