@@ -45,6 +45,39 @@ fn looping_wrapper_does_not_restart_the_shared_file() {
     );
 }
 
+/// With its own `stop_signal`, the daemon sends the signal, so systemd has no stop job that ends the wrapper.
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn looping_wrapper_stays_paused_after_the_stop_timeout() {
+    Host::boot().run(
+        r#"printf '%s\n' '#!/bin/bash' 'while true; do echo $$ >> /var/tmp/starts.$1
+            /opt/aegis/aegis-server --port $2 --data-dir /var/lib/aegis/$1 --node-id $1; done' | install /dev/stdin /opt/aegis/run.sh
+        unit a Restart=always 'ExecStart=/opt/aegis/run.sh a 9090'; unit b Restart=always 'ExecStart=/opt/aegis/run.sh b 9091'
+        within 20 serves healthy 9090; within 20 serves healthy 9091
+        aegis-updates --yes adopt --set-up > /dev/null
+        sed -i '/^\[database\]/a stop_signal = "SIGINT"' /etc/aegis-updates/b.toml
+        systemctl restart aegis-updates@b; within 20 status_has ^OK
+        curl -fsS localhost:9091/fault -H 'Content-Type: application/json' -d '{"fault": "slow-stop=8000"}'
+        wrapper=$(head -1 starts.b)
+        if roll 1.1.0 --nodes b --stop-timeout 1s --timeout 30s; then exit 1; fi
+        has_exited() { ! grep -qa aegis-server /proc/$1/cmdline; }
+        for child in $(pgrep -P $wrapper); do within 20 has_exited $child; done
+        aegis-updates --yes rollback || true
+        within 30 serves 1.0.0 9091
+        [ "$(grep -cx $wrapper starts.b)" = 1 ]; [ ! -e /proc/$wrapper ]"#,
+    );
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn looping_wrapper_fails_a_crashing_release_before_the_start_timeout() {
+    Host::boot().run(
+        r#"unit aegis Restart=always "ExecStart=/bin/sh -c 'while :; do /opt/aegis/aegis-server $ARGS; sleep 1; done'"; form
+        if roll 1.6.6 --skip-rehearsal --start-timeout 5m --timeout 80s > said 2>&1; then exit 1; fi
+        cat said; within 20 serves 1.0.0"#,
+    );
+}
+
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn files_of_a_package_and_of_the_operator_are_kept() {

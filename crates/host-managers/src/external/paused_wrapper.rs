@@ -4,6 +4,9 @@
 //! A node's private copy is mounted when its unit starts, so a running wrapper never sees the locked file.
 //! It would restart an earlier one, or the shared file with the release. systemd follows its signal with
 //! SIGCONT, so any stop of the unit ends the pause, also without a daemon.
+//!
+//! If the database outlasts the stop timeout, the pause lasts as long as the start lock: until the next
+//! stop or start.
 
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::proc;
@@ -20,6 +23,11 @@ use crate::service::systemd::stop_guard::wrappers;
 pub(super) struct PausedWrapper(Vec<ProcessIdentity>);
 
 impl PausedWrapper {
+    /// Leaves the processes as they are, for the next stop or start.
+    pub(super) fn keep_paused(mut self) {
+        self.0.clear();
+    }
+
     fn send<'a>(processes: impl Iterator<Item = &'a ProcessIdentity>, signal: Signal) {
         for process in processes {
             if let Err(error) = process.signal(signal) {
@@ -45,10 +53,7 @@ impl ExternalManager {
         if status.wrapping == Wrapping::None || self.install.shared().is_none() {
             return None;
         }
-        let Relocation::Systemd { unit } = self.backend.relocation()? else {
-            return None;
-        };
-        let paused = PausedWrapper(run_blocking(move || wrappers(&unit, database.pid)).await);
+        let paused = self.find_wrapper(database).await?;
         // The `stop` hook and the unit's own `ExecStop=` may need the wrapper. The plan's script pauses
         // it after the latter.
         let plan = choose_stop(self.stop_facts(status, stays_down, Earlier::None));
@@ -59,7 +64,24 @@ impl ExternalManager {
         Some(paused)
     }
 
-    /// Whether a daemon that was killed has left the wrapper paused, so that only a stop ends it.
+    /// Takes over the wrapper that an earlier stop has left paused, if its database still runs.
+    pub(super) async fn take_paused_wrapper(&self) -> Option<PausedWrapper> {
+        let database = self.cached_process()?;
+        match self.has_paused_wrapper().await {
+            true => self.find_wrapper(database).await,
+            false => None,
+        }
+    }
+
+    async fn find_wrapper(&self, database: ProcessIdentity) -> Option<PausedWrapper> {
+        let Relocation::Systemd { unit } = self.backend.relocation()? else {
+            return None;
+        };
+        let processes = run_blocking(move || wrappers(&unit, database.pid)).await;
+        Some(PausedWrapper(processes))
+    }
+
+    /// Whether a stop that timed out, or whose daemon was killed, has left the wrapper paused.
     pub(super) async fn has_paused_wrapper(&self) -> bool {
         if self.install.shared().is_none() {
             return false;

@@ -5,7 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{ExternalManager, POLL_INTERVAL, wrapper_watch};
 use crate::error::Error;
-use crate::service::backend::ServiceStatus;
+use crate::service::backend::{ServiceState, ServiceStatus};
 use crate::start_attempt::{Decision, StartAttempt};
 
 impl ExternalManager {
@@ -14,6 +14,8 @@ impl ExternalManager {
     pub(super) async fn wait_for_start(&self) -> Result<ProcessIdentity, Error> {
         let (began, mut attempt) = (Instant::now(), StartAttempt::default());
         let mut stopped_process = self.stop_record.process().await;
+        // If the old process outlasts this start too, it stays in service and needs its wrapper.
+        let _paused = self.take_paused_wrapper().await;
         loop {
             match self.find().await? {
                 Some(identity) if Some(identity) != stopped_process => {
@@ -29,10 +31,16 @@ impl ExternalManager {
                 Some(_) => {}
                 None => {
                     let queried_at = began.elapsed();
-                    let status = self.refresh_status().await?;
+                    let mut status = self.refresh_status().await?;
+                    // A paused wrapper starts nothing. The start request replaces it.
+                    if self.has_paused_wrapper().await {
+                        status.state = ServiceState::Failed;
+                    }
                     match attempt.decide(&status, queried_at, began.elapsed()) {
                         Decision::Wait => {
-                            if let Some(wrapper) = status.pid {
+                            // `ExecStartPre=` may run the same binary, which is no restart.
+                            let wrapper = status.command_pid.or(status.pid);
+                            if let Some(wrapper) = wrapper.filter(|_| !status.is_start_pending) {
                                 let programs = self.install.executable_paths();
                                 let seen = wrapper_watch::watch(wrapper, programs, POLL_INTERVAL);
                                 attempt.record_children(seen.await);

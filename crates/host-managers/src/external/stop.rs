@@ -51,8 +51,9 @@ impl ExternalManager {
         let started = Instant::now();
         let status = self.refresh_status().await?;
         let wrapper = status.command_pid.and_then(ProcessIdentity::from_pid);
-        // The wrapper continues when this function ends, however it does.
-        let _paused = self.pause_wrapper(identity, &status, stays_down).await;
+        let was_paused = self.has_paused_wrapper().await;
+        // The wrapper continues when this function ends, unless the database may still be saving.
+        let paused = self.pause_wrapper(identity, &status, stays_down).await;
         let plan = self
             .request_stop(identity, stop_timeout, stays_down)
             .await?;
@@ -65,20 +66,24 @@ impl ExternalManager {
                 }
             }
         };
-        let on_timeout = |_| Error::StillStopping {
-            timeout: stop_timeout,
-        };
-        timeout(time_left, exit).await.map_err(on_timeout)?;
+        if timeout(time_left, exit).await.is_err() {
+            if let Some(paused) = paused {
+                paused.keep_paused();
+            }
+            return Err(Error::StillStopping {
+                timeout: stop_timeout,
+            });
+        }
         let await_wrapper = async |limit| {
             if let Some(wrapper) = wrapper {
                 let _ = timeout(limit, await_exit(wrapper)).await;
             }
         };
-        if plan.follow_up == FollowUp::StopService {
+        if plan.follow_up == FollowUp::StopService || was_paused {
             await_wrapper(self.backend.cleanup_time()).await;
             self.backend.stop().await?;
         }
-        if plan.follow_up != FollowUp::None {
+        if plan.follow_up != FollowUp::None || was_paused {
             // Once the lock is lifted, it could start a database that the manager's stop then ends.
             await_wrapper(WRAPPER_EXIT_WAIT).await;
         }

@@ -1,7 +1,6 @@
 //! Tests `ExternalManager` with a fake service and with real processes.
 
 use std::os::unix::process::ExitStatusExt as _;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use aegis_updates_host_os::process::own_process::passed_in_own_process;
 use tokio::process::Command;
@@ -61,8 +60,8 @@ struct FakeService {
     /// The results of the next queries. The last one repeats.
     states: Mutex<Vec<ServiceState>>,
     query_time: Duration,
+    /// Reported as systemd does, whose `pid` is only ever the database.
     wrapper: Option<u32>,
-    queries: AtomicU32,
 }
 
 impl FakeService {
@@ -71,7 +70,6 @@ impl FakeService {
             states: vec![ServiceState::Stopped].into(),
             query_time: Duration::ZERO,
             wrapper: None,
-            queries: AtomicU32::default(),
         }
     }
 }
@@ -92,13 +90,8 @@ impl ServiceBackend for FakeService {
         } else {
             states[0]
         };
-        // A search for the process precedes each decision. It gets no PID, as if it had missed every child.
-        let is_search = self
-            .queries
-            .fetch_add(1, Ordering::Relaxed)
-            .is_multiple_of(2);
         let status = ServiceStatus {
-            pid: self.wrapper.filter(|_| !is_search),
+            command_pid: self.wrapper,
             ..ServiceStatus::new(state)
         };
         Box::pin(async move {
@@ -108,7 +101,8 @@ impl ServiceBackend for FakeService {
     }
 
     fn start(&self, _: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
-        panic!("a second database was started")
+        assert!(self.wrapper.is_some(), "a second database was started");
+        Box::pin(async { Err(Error::manager(self.name(), "start requested".to_owned())) })
     }
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -157,7 +151,6 @@ async fn slow_query_does_not_cause_a_second_restart() {
         states: vec![AwaitingRestart, AwaitingRestart, Up].into(),
         query_time: AUTO_RESTART_TIMEOUT,
         wrapper: None,
-        queries: AtomicU32::default(),
     };
     let manager = ExternalManager::new(service, directory.path().join("db"), directory.path());
     // The service panics on a start request.
@@ -173,7 +166,6 @@ async fn slow_manager_is_blamed_for_a_start_timeout() {
         states: vec![ServiceState::Up].into(),
         query_time: Duration::from_secs(13),
         wrapper: None,
-        queries: AtomicU32::default(),
     };
     let manager = ExternalManager::new(service, directory.path().join("db"), directory.path());
     let start = timeout(Duration::from_secs(10), manager.wait_for_start());
@@ -202,12 +194,32 @@ async fn wrapper_that_restarts_a_failing_database_fails_the_start() {
         states: vec![ServiceState::Up].into(),
         query_time: Duration::ZERO,
         wrapper: wrapper.id(),
-        queries: AtomicU32::default(),
     };
     let manager = ExternalManager::new(service, binary, directory.path());
     let failure = timeout(Duration::from_secs(60), manager.wait_for_start()).await;
     let failure = failure.unwrap().unwrap_err().to_string();
     assert!(failure.contains("it exits at once"), "{failure}");
+}
+
+#[tokio::test]
+async fn start_replaces_a_paused_wrapper() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path();
+    let wrapper = Command::new("sh")
+        .args(["-c", "kill -s STOP $$"])
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let service = FakeService {
+        states: vec![ServiceState::Up].into(),
+        query_time: Duration::ZERO,
+        wrapper: wrapper.id(),
+    };
+    let install = Install::new(path.join("db"), None).with_shared(Some(path.join("shared")));
+    let manager = ExternalManager::new(service, install, path);
+    let result = timeout(Duration::from_secs(60), manager.wait_for_start()).await;
+    let error = result.unwrap().unwrap_err();
+    assert_eq!(error.to_string(), "old: start requested");
 }
 
 #[tokio::test]
