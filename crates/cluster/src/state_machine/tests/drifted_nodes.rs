@@ -6,14 +6,18 @@ use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Rejoin, Report};
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::plans::strategy::{OnNodeFailure, Strategy};
 
 use crate::state_machine::commands::{Purpose, RollBackPlan};
 use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new_binary, old_binary};
 
 /// Returns a plan that is restarting `n2`, while `n3` already runs the release.
 fn drifted(version: Cluster) -> TestCluster {
-    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    let strategy = Strategy {
+        on_node_failure: OnNodeFailure::RollbackAll,
+        ..Strategy::default()
+    };
+    let mut cluster = TestCluster::rolling(3, strategy);
     cluster.state.head.version = version;
     cluster.start_update(2);
     cluster.node(3).database = healthy(new_binary());
