@@ -312,6 +312,7 @@ impl Executor {
                     .protector
                     .as_ref()
                     .map(|it| it.fence.skips_balancer_waits()),
+                balancers_acknowledge: Some(switch.acknowledgement().is_some()),
                 has_saved_list_edit: Some(self.has_saved_list_edit.load(Ordering::Relaxed)),
                 boot_warning: self.boot_warning.borrow().clone(),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),

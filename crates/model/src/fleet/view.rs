@@ -125,14 +125,16 @@ pub struct Remarks {
     pub fence_cause: Option<FenceCause>,
     /// The result of the last update's rehearsal. Null after a rollback plan or a daemon restart.
     pub rehearsal: Option<String>,
-    /// How long a restart takes, according to the last rehearsal. Null if it ran no trial, and after a daemon restart.
+    /// How long a restart takes, according to the last rehearsal. Null if it ran no trial.
     pub restart_ms: Option<u64>,
-    /// How long the rehearsal of a rollback would take. Null until a rehearsal has run a trial, and after a daemon restart.
+    /// How long the rehearsal of a rollback would take. Null until a rehearsal has run a trial.
     pub rollback_rehearsal_ms: Option<u64>,
     /// How long the restart of a rollback would take. Null until the daemon has timed or forecast a restart.
     pub rollback_restart_ms: Option<u64>,
     /// Whether the host expects to skip the waits for a load balancer. Null from an older daemon.
     pub skips_balancer_waits: Option<bool>,
+    /// Whether all load balancers acknowledge the node's readiness, which ends the waits for them. Null from an older daemon.
+    pub balancers_acknowledge: Option<bool>,
     /// Whether PM2's saved list names the node's private copy, while PM2 itself starts the shared file.
     /// The host undoes that within seconds of a plan's end. Null from an older daemon.
     pub has_saved_list_edit: Option<bool>,
@@ -172,6 +174,7 @@ impl Remarks {
         Pace {
             restart_ms: self.restart_ms,
             skips_balancer_waits: self.skips_balancer_waits == Some(true),
+            balancers_acknowledge: self.balancers_acknowledge == Some(true),
         }
     }
 

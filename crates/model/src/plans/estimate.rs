@@ -15,6 +15,8 @@ pub struct Pace {
     /// The forecast of its last rehearsal.
     pub restart_ms: Option<u64>,
     pub skips_balancer_waits: bool,
+    /// The load balancers acknowledge a change of readiness, which ends each wait for them.
+    pub balancers_acknowledge: bool,
 }
 
 /// Returns the time for these nodes, `at_once` at a time, if nothing blocks or fails. `optional` are
@@ -29,6 +31,7 @@ pub fn duration(
         let restart_ms = pace.restart_ms.unwrap_or(0).max(TYPICAL_RESTART.0);
         [BalancerWait::DrainGrace, BalancerWait::ReadySettle]
             .into_iter()
+            .filter(|_| !pace.balancers_acknowledge)
             .filter(|wait| !(pace.skips_balancer_waits && optional.contains(wait)))
             .map(|wait| wait.duration(deadlines).0)
             .chain([deadlines.soak.0])
@@ -37,4 +40,24 @@ pub fn duration(
     let batches = nodes.chunks(at_once.max(1) as usize);
     let slowest = batches.filter_map(|batch| batch.iter().map(node_ms).max());
     Millis(slowest.fold(0, u64::saturating_add))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn acknowledging_balancers_end_even_the_waits_that_a_plan_sets() {
+        let deadlines = Deadlines::default();
+        let estimate = |balancers_acknowledge| {
+            let pace = Pace {
+                balancers_acknowledge,
+                ..Pace::default()
+            };
+            duration(&[pace], 1, &deadlines, &BTreeSet::new()).0
+        };
+        let waits_ms = deadlines.drain_grace.0 + deadlines.ready_settle.0;
+        assert_eq!(estimate(true), TYPICAL_RESTART.0 + deadlines.soak.0);
+        assert_eq!(estimate(false), estimate(true) + waits_ms);
+    }
 }
