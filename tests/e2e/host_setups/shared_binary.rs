@@ -110,7 +110,7 @@ fn leaving_removes_the_mount_only_between_equal_binaries() {
         [ "$(systemctl show a b -p MainPID)" = "$before" ]; [ -z "$(systemctl show a --value -p DropInPaths)" ]
         [ -x /opt/aegis-updates/a/aegis-server ]
         systemctl restart a b; within 20 serves 1.1.0; within 20 serves 1.0.0 9091
-        eval "$(grep '^  rm ' said)"; rm -r /opt/aegis-updates; systemctl restart a b; within 20 serves 1.1.0 9091"#,
+        eval "$(grep '^  bash .*check-version.sh' said)"; rm -r /opt/aegis-updates; systemctl restart a b; within 20 serves 1.1.0 9091"#,
     );
 }
 
