@@ -128,6 +128,33 @@ async fn cohort_release_is_offered_only_to_its_cohort() {
     );
 }
 
+#[tokio::test]
+async fn future_release_hides_only_what_it_supersedes() {
+    let fixture = RepositoryFixture::new().await;
+    fixture.sign("repository", &manifest("1.0.1")).await;
+    let starting_at = |time: &str| Manifest {
+        not_before: Some(time.to_owned()),
+        ..manifest("2.0.0")
+    };
+    let offers = async || {
+        let offers = fixture.stored_repository().await.metadata.offers;
+        Vec::from_iter(offers.iter().map(|it| it.version.to_string()))
+    };
+    let past = starting_at("1970-01-01T00:00:01Z");
+    fixture.sign("repository", &past).await;
+    assert_eq!(offers().await, ["2.0.0"]);
+    let future = starting_at("2999-01-01T00:00:00Z");
+    fixture.sign("repository", &future).await;
+    assert_eq!(offers().await, ["2.0.0", "1.0.1"]);
+
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let (old, replacement) = (Version::new(1, 0, 1), Version::new(2, 0, 0));
+    let keys = [fixture.key_path("repository")];
+    let superseded = editor.supersede(&old, &replacement, &keys, YEAR);
+    superseded.await.unwrap();
+    assert_eq!(offers().await, ["2.0.0", "1.0.0"]);
+}
+
 /// An air-gapped cluster receives the metadata as copied files.
 #[tokio::test]
 async fn copied_metadata_is_verified_offline() {

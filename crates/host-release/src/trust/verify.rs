@@ -142,7 +142,7 @@ pub async fn read(
             files: files.loaded_files(),
             revoked,
             disputed: releases.iter().filter_map(SignedRelease::dispute).collect(),
-            offers: automatic_offers(&releases),
+            offers: automatic_offers(&releases, wall_ms),
             advice: releases.iter().filter_map(SignedRelease::advice).collect(),
         },
         releases,
@@ -301,24 +301,30 @@ fn earliest_expiry(loaded: &tough::Repository) -> (u64, RoleType, String) {
 ///
 /// Pre-releases are excluded, because they must be requested by name. An older release, even a
 /// superseded one, is included only as a step for clusters that are too old for the newer ones. A
-/// release that is limited to a cohort does not hide older releases.
-fn automatic_offers(releases: &[SignedRelease]) -> Vec<Release> {
-    let (mut offers, mut newer): (_, Option<&Manifest>) = (Vec::new(), None);
+/// release does not hide older ones if it is limited to a cohort, or its earliest start is after
+/// `wall_ms`.
+fn automatic_offers(releases: &[SignedRelease], wall_ms: u64) -> Vec<Release> {
+    let mut offers = Vec::new();
+    // The last offer that applies to every cluster, and the last such offer that may start now.
+    let mut newer: Option<&Manifest> = None;
+    let mut newer_due: Option<&Manifest> = None;
     for release in releases {
         let manifest = &release.manifest;
         let is_prerelease = !manifest.version.pre.is_empty();
-        // `newer` is the last offer that applies to every cluster. An older release is useful only
-        // if it can be installed over older versions than that one.
-        let is_useful = match newer {
-            Some(newer) => manifest.upgrades_from < newer.upgrades_from,
-            None => release.check_can_start().is_ok(),
-        };
-        if !is_prerelease && release.check_can_run().is_ok() && is_useful {
-            offers.push(release.to_release());
-            newer = match manifest.cohort {
-                None => Some(manifest),
-                Some(_) => newer,
-            };
+        // A step can be installed over older versions than the newer release.
+        let is_step_to = |newer: &Manifest| manifest.upgrades_from < newer.upgrades_from;
+        let is_useful = newer_due.is_none_or(is_step_to)
+            && (release.check_can_start().is_ok() || newer.is_some_and(is_step_to));
+        if is_prerelease || release.check_can_run().is_err() || !is_useful {
+            continue;
+        }
+        offers.push(release.to_release());
+        if manifest.cohort.is_none() {
+            newer = Some(manifest);
+            let start_ms = release.advice().and_then(|(_, it)| it.not_before_wall_ms);
+            if start_ms.is_none_or(|start_ms| start_ms <= wall_ms) {
+                newer_due = Some(manifest);
+            }
         }
     }
     offers

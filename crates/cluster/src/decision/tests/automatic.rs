@@ -20,6 +20,8 @@ use aegis_updates_model::scopes::{RollbackPreference, Scope};
 use super::fixture::{Fixture, NOW, PLAN};
 use crate::advice::attention::explain;
 use crate::journal::fact::Fact;
+use crate::policy::Reason;
+use crate::state_machine::commands::release::roll_newest;
 use crate::state_machine::commands::release::update_metadata::change_facts;
 use crate::state_machine::commands::{Command, QuarantineRelease, UpdateMetadata};
 
@@ -125,6 +127,83 @@ fn automatic_roll_follows_signer_advice() {
     assert!(next.ends_with("advises waiting another 2 h"), "{next}");
     advise(&mut fixture, None, Some(NOW));
     assert!(starts_roll(&fixture));
+}
+
+/// Returns a cluster on 1.1.0 that is offered these versions, each after this many days. The digest
+/// of a release is that of its version.
+fn cluster_with_offers(offers: &[(&str, u64)]) -> Fixture {
+    let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
+    fixture.state.head.version = Cluster::SEVENTH;
+    let metadata = &mut fixture.state.repositories.get_mut(&()).unwrap().metadata;
+    let template = metadata.offers.remove(0);
+    for (version, days) in offers {
+        let sha256 = Digest::of(version.as_bytes());
+        metadata.offers.push(Release {
+            version: version.parse().unwrap(),
+            sha256,
+            ..template.clone()
+        });
+        let advice = Advice {
+            cohort: None,
+            not_before_wall_ms: Some(NOW + days * 86_400_000),
+        };
+        metadata.advice.insert(sha256, advice);
+    }
+    fixture
+}
+
+fn due_version(fixture: &Fixture) -> Option<String> {
+    roll_newest::due(&fixture.state).map(|it| it.version.to_string())
+}
+
+fn mark_tried(fixture: &mut Fixture, version: &str) {
+    fixture.plan().release.as_mut().unwrap().sha256 = Digest::of(version.as_bytes());
+    fixture.plan().status = Status::RolledBack;
+}
+
+#[test]
+fn future_release_does_not_delay_a_fix() {
+    let mut fixture = cluster_with_offers(&[("2.0.0", 90), ("1.1.1", 0)]);
+    assert!(starts_roll(&fixture));
+    assert_eq!(due_version(&fixture).unwrap(), "1.1.1");
+    let repository = fixture.state.repositories.get(&()).unwrap();
+    let future = &repository.metadata.offers[0];
+    let reasons = roll_newest::reasons(&fixture.state, repository, future);
+    assert!(matches!(reasons[..], [Reason::TooEarly { .. }]));
+
+    fixture.state.head.version = Cluster::SIXTH;
+    assert_eq!(due_version(&fixture), None);
+    fixture.state.head.version = Cluster::SEVENTH;
+    fixture.state.head.clock.wall_ms += 90 * 86_400_000;
+    assert_eq!(due_version(&fixture).unwrap(), "2.0.0");
+}
+
+#[test]
+fn automatic_roll_never_falls_back_past_a_tried_release() {
+    for tried in ["2.0.0", "1.2.0", "1.1.2"] {
+        let offers = [("2.0.0", 90), ("1.2.0", 10), ("1.1.2", 0), ("1.1.1", 0)];
+        let mut fixture = cluster_with_offers(&offers);
+        assert_eq!(due_version(&fixture).unwrap(), "1.1.2");
+        mark_tried(&mut fixture, tried);
+        assert_eq!(due_version(&fixture), None, "{tried}");
+    }
+}
+
+#[test]
+fn soonest_future_release_is_prefetched_if_no_fix_is_left() {
+    let prefetched = |fixture: &Fixture| {
+        roll_newest::release_to_prefetch(&fixture.state).map(|it| it.version.to_string())
+    };
+    let with_last = |last| cluster_with_offers(&[("2.0.0", 90), ("1.2.0", 10), (last, 0)]);
+    assert_eq!(prefetched(&with_last("1.0.9")).unwrap(), "1.2.0");
+    let mut tried = with_last("1.1.1");
+    mark_tried(&mut tried, "1.1.1");
+    assert_eq!(prefetched(&tried).unwrap(), "1.2.0");
+    let mut running = with_last("1.1.0");
+    for number in 1..=3 {
+        running.node(number).database.digest = Some(Digest::of(b"1.1.0"));
+    }
+    assert_eq!(prefetched(&running).unwrap(), "1.2.0");
 }
 
 /// 1.2.0 can only be installed over 1.1.5 or newer.

@@ -9,6 +9,7 @@ use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::spec::{Kind, Release};
 use aegis_updates_model::plans::strategy::Strategy;
+use aegis_updates_model::plans::version;
 use aegis_updates_model::releases::repository::Repository;
 use serde::{Deserialize, Serialize};
 
@@ -53,15 +54,61 @@ impl Apply for RollNewest {
     }
 }
 
-/// Returns the newest signed release that every node can upgrade to directly.
+/// Returns the signed release that an automatic roll would install next: the newest one that may
+/// start now, or else the one that may start soonest.
 pub(crate) fn newest_installable(state: &State) -> Option<&Release> {
-    newest_of(state, state.repositories.get(&())?)
+    let repository = state.repositories.get(&())?;
+    let candidates = candidates(state, repository);
+    let untried_upgrades = candidates
+        .iter()
+        .filter(|release| !was_tried(state, release) && is_upgrade(state, release));
+    let soonest = untried_upgrades.min_by_key(|release| wait_ms(state, repository, release));
+    soonest.or(candidates.first()).copied()
 }
 
-fn newest_of<'a>(state: &State, repository: &'a Repository) -> Option<&'a Release> {
+/// Returns the offers that every node can upgrade to directly, from the newest down to the first
+/// that hides the older ones.
+///
+/// From cluster version 7, a release whose earliest start lies ahead hides nothing, so that it does
+/// not delay a fix. One that was tried always does: an operator decides what follows an attempt.
+fn candidates<'a>(state: &State, repository: &'a Repository) -> Vec<&'a Release> {
     let names = state.nodes.keys().cloned().collect();
-    let mut offers = repository.offers();
-    offers.find(|release| check_upgrade_path(state, release, &names).is_ok())
+    let offers = repository.offers();
+    let mut candidates = Vec::new();
+    for release in offers.filter(|release| check_upgrade_path(state, release, &names).is_ok()) {
+        candidates.push(release);
+        let is_skipped = state.head.version >= Cluster::SEVENTH
+            && wait_ms(state, repository, release) > 0
+            && !was_tried(state, release);
+        if !is_skipped {
+            break;
+        }
+    }
+    candidates
+}
+
+/// Returns the time until the earliest start that the release's signer advises.
+fn wait_ms(state: &State, repository: &Repository, release: &Release) -> u64 {
+    let advice = repository.advice(release);
+    let start_ms = advice.and_then(|advice| advice.not_before_wall_ms);
+    start_ms.map_or(0, |it| it.saturating_sub(state.head.clock.wall_ms))
+}
+
+fn was_tried(state: &State, release: &Release) -> bool {
+    let has_release = |plan: &&Plan| {
+        let planned = plan.release.as_ref();
+        planned.is_some_and(|it| it.sha256 == release.sha256)
+    };
+    let mut plans = state.plans.values().filter(has_release);
+    plans.any(|plan| is_attempt(state, plan))
+}
+
+/// Returns whether the release would change a node, and downgrade none.
+fn is_upgrade(state: &State, release: &Release) -> bool {
+    let databases = || state.nodes.values().map(|node| &node.database);
+    let mut running = databases().filter_map(|it| it.version.as_deref());
+    databases().any(|it| it.digest != Some(release.sha256))
+        && !running.any(|running| version::is_older(&release.version, running))
 }
 
 /// Returns the newest release and the reasons that block its automatic update. Returns `None` if
@@ -118,8 +165,11 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         .rev()
         .find(|plan| is_same_release(plan.release.as_ref()) && is_attempt(state, plan));
     let request_check = check_request(state, Some(release), None, &strategy);
+    let is_candidate = candidates(state, repository)
+        .iter()
+        .any(|it| it.sha256 == release.sha256);
     let state_reasons = [
-        (!is_same_release(newest_of(state, repository))).then_some(Reason::NotNewest),
+        (!is_candidate).then_some(Reason::NotNewest),
         existing_plan.map(|plan| Reason::Planned(plan.id)),
         state.active_plan().map(|plan| Reason::Live(plan.id)),
         hold_gates::hold(state)
