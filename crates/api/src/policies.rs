@@ -10,6 +10,7 @@ pub use aegis_updates_model::releases::distribution::{DiscoveryPolicy, SharingPo
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::releases::{Activation, ActivationReason};
 use crate::schema::Version;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -40,7 +41,31 @@ pub struct PolicyResponse {
     pub approvals: usize,
     /// The origins from which releases may be fetched.
     pub url_allow: Vec<String>,
+    /// Why no release is rolled automatically, although a window is set.
+    #[serde(default)]
+    pub obstacles: Vec<ActivationReason>,
+    /// The release that is next in line for an automatic roll. Null without a window, with an
+    /// obstacle, or if every node runs that release or a plan is rolling it.
+    #[serde(default)]
+    pub next_release: Option<NextRelease>,
     pub stale_ms: Option<u64>,
+}
+
+/// A signed release, and whether it will be rolled automatically.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct NextRelease {
+    pub version: String,
+    pub activation: Activation,
+}
+
+impl NextRelease {
+    pub const fn new(version: String, activation: Activation) -> Self {
+        Self {
+            version,
+            activation,
+        }
+    }
 }
 
 // Asks whether the policy would roll a release now.

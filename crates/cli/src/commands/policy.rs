@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::policies::{
-    ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy,
+    ActivationPolicy, DiscoveryPolicy, Evaluate, NextRelease, PolicyResponse, SharingPolicy,
 };
-use aegis_updates_api::releases::{Activation, ActivationDecision, Releases};
+use aegis_updates_api::releases::{Activation, ActivationDecision, ActivationReason, Releases};
 use aegis_updates_cluster::journal::messages::describe_schedule;
 use aegis_updates_model::base::duration::Millis;
 use clap::Subcommand;
@@ -37,7 +37,8 @@ pub enum PolicyVerb {
     /// Set the update window for automatic rolls
     ///
     /// During the window, the cluster rolls the newest signed release and rolls back a revoked one,
-    /// provided that every node is healthy.
+    /// provided that every node is healthy. No release is rolled automatically while the cluster or
+    /// a scope requires approvals.
     Set {
         /// Update window, such as 'mon-fri 02:00-04:00 Europe/Berlin' (default zone: UTC), or `never`
         ///
@@ -74,7 +75,8 @@ pub enum PolicyVerb {
 }
 
 const POLICY: &[Column<PolicyResponse>] = columns![PolicyResponse:
-    "automatic rolls" activation as format_schedule, "trusted repository" repository as format_repository, "required approvals" approvals,
+    "automatic rolls" activation as format_schedule, "blocked" obstacles as format_obstacles,
+    "next release" next_release as format_next_release, "trusted repository" repository as format_repository, "required approvals" approvals,
     "allowed URLs" url_allow, "discovery" discovery as DiscoveryPolicy::describe, "sharing" sharing as SharingPolicy::describe,
 ];
 
@@ -142,7 +144,46 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
     }
     client.set_activation_policy(&body).await?;
     note!("{}", format_schedule(&body));
+    if body.window.is_some() {
+        print_outlook(session).await;
+    }
     Ok(())
+}
+
+/// Reports what the new window will cause. The policy is already set, so a failed read only warns.
+async fn print_outlook(session: &Session) {
+    match session.client.policies().await {
+        Ok(policy) if !policy.obstacles.is_empty() => {
+            note!("warning: {}", format_obstacles(&policy.obstacles));
+        }
+        Ok(policy) if policy.next_release.is_some() => {
+            note!("{}", format_next_release(&policy.next_release));
+        }
+        Ok(_) => {}
+        Err(error) => note!(
+            "warning: failed to check what will be rolled: {error}. Run `aegis-updates policy get`"
+        ),
+    }
+}
+
+fn format_obstacles(obstacles: &[ActivationReason]) -> String {
+    match obstacles {
+        [] => "-".to_owned(),
+        _ => with_reasons("no release is rolled automatically, because:", obstacles),
+    }
+}
+
+fn format_next_release(next: &Option<NextRelease>) -> String {
+    let Some(next) = next else {
+        return "-".to_owned();
+    };
+    let outcome = match next.activation.decision {
+        ActivationDecision::Allow => "will be rolled automatically now",
+        ActivationDecision::Defer => "will be rolled automatically later, because:",
+        ActivationDecision::Deny => "will not be rolled automatically, because:",
+    };
+    let heading = format!("{} {outcome}", next.version);
+    with_reasons(&heading, &next.activation.reasons)
 }
 
 fn format_schedule(policy: &ActivationPolicy) -> String {
@@ -161,8 +202,12 @@ pub(crate) fn format_activation(activation: &Activation) -> String {
         ActivationDecision::Defer => "later",
         ActivationDecision::Deny => "no",
     };
-    let reasons = activation.reasons.iter();
+    with_reasons(decision_label, &activation.reasons)
+}
+
+fn with_reasons(heading: &str, reasons: &[ActivationReason]) -> String {
     let lines = reasons
+        .iter()
         .flat_map(|reason| wrapped(&format!("- {}", reason.detail), output::FIELD_WIDTH, "  "));
-    lines.fold(decision_label.to_owned(), |text, line| text + "\n" + &line)
+    lines.fold(heading.to_owned(), |text, line| text + "\n" + &line)
 }

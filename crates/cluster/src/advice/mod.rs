@@ -6,6 +6,7 @@
 //! Start reading at `attention::explain`.
 
 pub mod attention;
+pub mod automatic_rolls;
 mod boot_warnings;
 mod clock;
 pub mod daemon_unit;

@@ -83,7 +83,7 @@ pub fn describe_schedule(window: Option<&Window>, cohorts: &BTreeSet<String>) ->
         format!("; including releases for {}", cohorts.join(" and "))
     };
     format!(
-        "new releases are rolled automatically: {}{cohorts_suffix}",
+        "the window for automatic rolls is {}{cohorts_suffix}",
         window.describe()
     )
 }

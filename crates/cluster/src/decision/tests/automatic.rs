@@ -19,6 +19,7 @@ use aegis_updates_model::scopes::{RollbackPreference, Scope};
 
 use super::fixture::{Fixture, NOW, PLAN};
 use crate::advice::attention::explain;
+use crate::advice::automatic_rolls::obstacles;
 use crate::journal::fact::Fact;
 use crate::policy::Reason;
 use crate::state_machine::commands::release::roll_newest;
@@ -260,6 +261,40 @@ fn unhealthy_nodes_or_quarantine_block_automatic_roll() {
         assert!(starts_roll(&fixture));
         inject(&mut fixture);
         assert!(!starts_roll(&fixture), "fault {number}");
+    }
+}
+
+#[test]
+fn whatever_blocks_every_release_is_an_obstacle() {
+    let require_approval: fn(&mut Fixture) = |fixture| {
+        let cluster = fixture.state.head.cluster.as_mut().unwrap();
+        cluster.settings.approvals = 1;
+    };
+    let add_scope: fn(&mut Fixture) = |fixture| {
+        fixture.state.scopes.insert(Scope {
+            name: "payments".parse().unwrap(),
+            nodes: ["n1".parse().unwrap()].into(),
+            approvers: ["dba".to_owned()].into(),
+            rollback: None,
+        });
+    };
+    let disarm: fn(&mut Fixture) = |fixture| fixture.node(1).observe_only = true;
+    for (restrict, text) in [
+        (require_approval, "the cluster requires approvals"),
+        (add_scope, "scope payments has approvers"),
+        (disarm, "observe-only"),
+    ] {
+        let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
+        assert_eq!(obstacles(&fixture.state), []);
+        restrict(&mut fixture);
+        let (_, reasons) = roll_newest::blockers(&fixture.state).unwrap();
+        let [obstacle] = &obstacles(&fixture.state)[..] else {
+            panic!("expected only: {text}");
+        };
+        assert!(obstacle.to_string().contains(text), "{obstacle}");
+        assert_eq!(obstacle.code(), reasons[0].code());
+        fixture.state.repositories.get_mut(&()).unwrap().window = None;
+        assert_eq!(obstacles(&fixture.state), []);
     }
 }
 

@@ -3,12 +3,18 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::policies::{
-    ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy,
+    ActivationPolicy, DiscoveryPolicy, Evaluate, NextRelease, PolicyResponse, SharingPolicy,
 };
-use aegis_updates_api::releases::Activation;
+use aegis_updates_api::releases::{Activation, ActivationReason};
+use aegis_updates_cluster::advice::automatic_rolls;
+use aegis_updates_cluster::decision::automatic;
+use aegis_updates_cluster::policy::Decision;
 use aegis_updates_cluster::state_machine::approvals;
+use aegis_updates_cluster::state_machine::commands::release::roll_newest;
 use aegis_updates_cluster::state_machine::commands::{PublishPolicy, ScheduleRolls};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::ids::NodeName;
 
 use super::releases;
 use super::resolve_release::release_version;
@@ -36,7 +42,18 @@ async fn show(call: Call) -> Result<PolicyResponse, Problem> {
     });
     let cluster = state.head.cluster.as_ref();
     let url_allow = cluster.map(|cluster| cluster.settings.url_allow.clone());
+    let obstacles = automatic_rolls::obstacles(state);
+    let next_release = match obstacles.is_empty() {
+        true => next_release(&call, state).await,
+        false => None,
+    };
+    let obstacles = obstacles.iter().map(|obstacle| ActivationReason {
+        code: obstacle.code().to_owned(),
+        detail: obstacle.to_string(),
+    });
     Ok(PolicyResponse {
+        obstacles: obstacles.collect(),
+        next_release,
         discovery: state.head.distribution.discovery,
         sharing: state.head.distribution.sharing,
         activation: activation.unwrap_or_default(),
@@ -45,6 +62,22 @@ async fn show(call: Call) -> Result<PolicyResponse, Problem> {
         url_allow: url_allow.unwrap_or_default(),
         stale_ms: state_read.stale_ms,
     })
+}
+
+async fn next_release(call: &Call, state: &State) -> Option<NextRelease> {
+    let (release, mut reasons) = roll_newest::blockers(state)?;
+    let is_rolling = state
+        .active_plans()
+        .filter_map(|plan| plan.release.as_ref())
+        .any(|it| it.sha256 == release.sha256);
+    if is_rolling {
+        return None;
+    }
+    let hosts = call.hosts().await;
+    let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
+    reasons.extend(automatic::unhealthy_nodes(state, sample));
+    let activation = Decision::from(reasons).into();
+    Some(NextRelease::new(release.version.to_string(), activation))
 }
 
 async fn set(call: Call, body: ActivationPolicy) -> Result<WriteOutcome, Problem> {
