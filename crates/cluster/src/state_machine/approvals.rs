@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::access::principal::Principal;
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::APPROVAL_TTL;
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::approval::Approval;
@@ -56,12 +57,13 @@ pub(crate) fn are_required(state: &State) -> bool {
 
 /// Returns the token IDs of the approvers of every scope that contains one of the plan's nodes.
 pub fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
-    // A plan without `requested_nodes` covers every node.
-    let overlaps_plan = |scope: &&Scope| {
-        let names = plan.requested_nodes.as_ref();
-        names.is_none_or(|names| !names.is_disjoint(&scope.nodes))
-    };
-    let affected_scopes = state.scopes.values().filter(overlaps_plan);
+    approvers_of(state, plan.requested_nodes.as_ref())
+}
+
+/// Returns the approvers of every scope that contains one of `nodes` (`None` for all).
+fn approvers_of(state: &State, nodes: Option<&BTreeSet<NodeName>>) -> BTreeSet<String> {
+    let overlaps = |scope: &&Scope| nodes.is_none_or(|nodes| !nodes.is_disjoint(&scope.nodes));
+    let affected_scopes = state.scopes.values().filter(overlaps);
     affected_scopes
         .flat_map(|scope| scope.approvers.clone())
         .collect()
@@ -91,14 +93,20 @@ pub fn required_for(state: &State, plan: &Plan) -> usize {
     required_count(state).max(valid_count + missing_approvers(state, plan).len())
 }
 
-/// If approvals are required, checks that a plan's creator authenticated with a token.
+/// If a plan for `nodes` (`None` for all) requires approvals, checks that its creator authenticated
+/// with a token. Below cluster version 7, the approvers of any scope count.
 ///
 /// Otherwise an approver could create a plan from a host without a token, and then approve their
 /// own plan.
-pub fn check_creator(state: &State, creator: &Principal) -> Result<(), Refusal> {
+pub fn check_creator(
+    state: &State,
+    creator: &Principal,
+    nodes: Option<&BTreeSet<NodeName>>,
+) -> Result<(), Refusal> {
+    let nodes = nodes.filter(|_| state.head.version >= Cluster::SEVENTH);
     match creator {
         Principal::Token { .. } => Ok(()),
-        _ if !are_required(state) => Ok(()),
+        _ if required_count(state) == 0 && approvers_of(state, nodes).is_empty() => Ok(()),
         _ => Err(Refusal::MakerUnknown),
     }
 }

@@ -6,6 +6,7 @@ use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::limits::APPROVAL_TTL;
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::approval::statement;
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::scopes::Scope;
@@ -224,6 +225,34 @@ fn scope_requires_its_own_approvers() {
         Ok(Reply::Done)
     );
     assert!(cluster.apply_as_operator(execute()).is_ok());
+}
+
+#[test]
+fn creator_needs_a_token_only_for_nodes_with_approvers() {
+    let mut cluster = cluster_with_pending_plan();
+    let create = |nodes: Option<&[u64]>| {
+        let mut spec = spec(Strategy::default());
+        spec.nodes = nodes.map(|nodes| nodes.iter().copied().map(name).collect());
+        Command::CreatePlan(spec)
+    };
+    let refused = Some(Refusal::MakerUnknown);
+    cluster.state.head.version = Cluster::SEVENTH;
+    assert_eq!(cluster.rejection(1, create(Some(&[3]))), refused);
+
+    let settings = &mut cluster.state.head.cluster.as_mut().unwrap().settings;
+    settings.approvals = 0;
+    cluster.state.scopes.insert(Scope {
+        name: "payments".parse().unwrap(),
+        nodes: [name(1)].into(),
+        approvers: ["anna".to_owned()].into(),
+        rollback: None,
+    });
+    assert_eq!(cluster.rejection(1, create(None)), refused);
+    assert_eq!(cluster.rejection(1, create(Some(&[1, 3]))), refused);
+    let unguarded = cluster.fork().apply_as_member(1, create(Some(&[3])));
+    assert!(unguarded.is_ok(), "{unguarded:?}");
+    cluster.state.head.version = Cluster::SIXTH;
+    assert_eq!(cluster.rejection(1, create(Some(&[3]))), refused);
 }
 
 #[test]

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::CreatePlan;
-use aegis_updates_cluster::state_machine::no_return;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::{approvals, no_return};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::{HARD_FORK_UNREACHABLE_AFTER, NODES_MAX};
@@ -82,8 +82,12 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         let message = "`hard_fork` is only valid for an update";
         return Err(Kind::MalformedBody.problem(message));
     }
-    // The release itself can require a hard fork, which stops every node before starting any.
     let state = call.read().await?.state;
+    // Check this early, so that a preview fails before the operator is asked to confirm.
+    if release.is_some() {
+        approvals::check_creator(&state, &call.principal, nodes.as_ref())?;
+    }
+    // The release itself can require a hard fork, which stops every node before starting any.
     strategy.hard_fork |= release
         .as_ref()
         .is_some_and(|release| release.hard_fork || was_hard_fork(&state, release));

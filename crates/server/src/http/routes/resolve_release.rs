@@ -10,7 +10,6 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::plans::CreatePlan;
-use aegis_updates_cluster::state_machine::approvals;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::validation::check_url;
 use aegis_updates_host::executor::peer_fetch::OFFSET_PAST_END;
@@ -80,8 +79,6 @@ pub async fn release(call: &Call, body: &CreatePlan) -> Result<Resolved, Problem
     };
     let state_read = call.read().await?;
     let state = &state_read.state;
-    // Check this early, so that a preview fails before the operator is asked to confirm.
-    approvals::check_creator(state, &call.principal)?;
     let mut resolved = match state.repositories.get(&()).cloned() {
         Some(repository) => {
             resolve_signed(

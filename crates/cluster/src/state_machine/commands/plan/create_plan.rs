@@ -51,7 +51,7 @@ impl Apply for Spec {
         let strategy = strategy.clone().normalized();
         let kind = self.kind();
         if approvals::applies_to(state, kind, &strategy) || data.restore_copy.is_some() {
-            approvals::check_creator(state, context.actor)?;
+            approvals::check_creator(state, context.actor, nodes.as_ref())?;
         }
         check_request(state, release.as_ref(), nodes.as_ref(), &strategy)?;
         let now_wall_ms = state.head.clock.wall_ms;

@@ -162,7 +162,7 @@ fn check_file_change(
             version: release.version.to_string(),
         });
     }
-    approvals::check_creator(state, context.actor)?;
+    approvals::check_creator(state, context.actor, plan.requested_nodes.as_ref())?;
     quarantine::check(state, release)
 }
 

@@ -54,7 +54,8 @@ impl Apply for RestoreBackups {
         let needs_approval =
             state.head.version >= Cluster::SECOND && approvals::are_required(state);
         if needs_approval {
-            approvals::check_creator(state, context.actor)?;
+            let nodes = backups.keys().cloned().collect();
+            approvals::check_creator(state, context.actor, Some(&nodes))?;
             let is_pending_restore = |plan: &&Plan| {
                 plan.rolls_back == Some(self.plan)
                     && plan.executed_wall_ms.is_none()
