@@ -55,9 +55,9 @@ async fn old_and_new_versions_never_overlap() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     let delegate = ["--in-flight", "delegate"];
-    // The Aegis adapter cannot hand sessions over to the new release, so this plan is rejected.
+    // The Aegis adapter cannot hand sessions over to the new release, so the preview fails.
     let refused = roll(&cluster, Recipe::healthy("1.1.0"), &delegate).await;
-    assert_prints(&refused.stderr, &["adapter_cannot"]);
+    assert_prints(&refused.stderr, &["cannot be rolled now", "adapter_cannot"]);
     let addresses = cluster.hosts.iter();
     let addresses = addresses.map(|host| host.ports.database.address().to_string());
     let stop = CancellationToken::new();

@@ -24,8 +24,9 @@ use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::{ClusterView, Liveness};
-use aegis_updates_model::forecast::Forecast;
+use aegis_updates_model::forecast::{DELEGATION, Forecast};
 use aegis_updates_model::plans::balancer_waits::{BalancerWait, optional_under};
+use aegis_updates_model::plans::deadlines::InFlight;
 use aegis_updates_model::plans::estimate::{self, Pace};
 use aegis_updates_model::plans::origins;
 use aegis_updates_model::plans::spec::{Release, Spec};
@@ -113,6 +114,18 @@ pub fn deduct_skipped_waits(preview: &mut Preview, spec: &Spec, version: Cluster
         if batch.iter().all(|node| node.forecast.skips_balancer_waits) {
             preview.takes_ms = preview.takes_ms.saturating_sub(skipped_ms);
         }
+    }
+}
+
+/// Marks the nodes on which the plan would fail because their database cannot delegate its sessions.
+pub fn add_delegation_errors(preview: &mut Preview, spec: &Spec) {
+    if spec.strategy.deadlines.in_flight != InFlight::Delegate {
+        return;
+    }
+    let nodes = preview.waves.iter_mut().flatten();
+    for node in nodes.filter(|node| node.forecast.cannot_delegate) {
+        node.artifact_error = Some(format!("adapter_cannot: this database cannot {DELEGATION}"));
+        node.origin_failed = Some(false);
     }
 }
 

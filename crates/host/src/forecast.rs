@@ -43,6 +43,7 @@ pub struct Forecaster<'a> {
 impl Forecaster<'_> {
     pub async fn forecast(&self) -> Forecast {
         let (mut forecast, adapter) = (Forecast::default(), &self.catalog.adapter);
+        forecast.cannot_delegate = adapter.can_delegate().is_err();
         let Some(launch) = self.launch().await else {
             return forecast;
         };

@@ -18,6 +18,10 @@ pub const STRANDED_WRITES: &str = "moved clients' writes stay on the other node,
 pub const UNCOUNTED_POINTS: &str = "without --data-dir, a restart erases the points of any unregistered metric, \
      and they cannot be counted unless Aegis's last 1,000 operations name it";
 
+/// What a database with `Forecast::cannot_delegate` cannot do, and the alternatives.
+pub const DELEGATION: &str =
+    "hand over in-flight work to the new process; use `--in-flight drain` or `--in-flight abort`";
+
 /// Why a host would refuse to restart its database. An empty value does not rule out a refusal.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
@@ -33,6 +37,8 @@ pub struct Forecast {
     pub outside_peers: Vec<String>,
     /// The host cannot run a rehearsal.
     pub cannot_rehearse: bool,
+    /// The database does not support `--in-flight delegate`.
+    pub cannot_delegate: bool,
     /// The host cannot store the writes that peers replicate during the restart.
     pub misses_writes: bool,
     /// What the host's firewall does that makes the host refuse any restart. Null if nothing is known.
@@ -219,6 +225,7 @@ mod tests {
             may_erase_points: false,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,
+            cannot_delegate: false,
             misses_writes: true,
         };
         let losses: Vec<String> = forecast.losses().map(str::to_owned).collect();

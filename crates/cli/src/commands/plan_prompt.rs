@@ -132,6 +132,10 @@ pub(super) fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) 
             Obstacle::Rejected(refused) => {
                 return vec![format!("{refused}\n  help: {}", refused.remedy)];
             }
+            // A restart has no release.
+            Obstacle::Unfetchable { nodes, why } if preview.sha256.is_none() => {
+                reasons.push(format!("{}: {why}", format_names(&nodes)));
+            }
             Obstacle::Unfetchable { nodes, why } => reasons.push(format!(
                 "{} cannot stage the release: {why}",
                 format_names(&nodes)

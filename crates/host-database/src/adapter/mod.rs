@@ -22,6 +22,7 @@ mod request;
 pub use aegis::Aegis;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::fleet::view::Replication;
+use aegis_updates_model::forecast::DELEGATION;
 use aegis_updates_model::plans::version;
 pub use data::{FENCE_SOURCE, FENCE_SOURCE_V6, REPLICATED_MODEL, fence_source};
 pub use error::Error;
@@ -248,9 +249,7 @@ impl Adapter {
     pub fn can_delegate(&self) -> Result<(), Error> {
         match self {
             Self::Http(http) if http.can_delegate() => Ok(()),
-            _ => Err(Error::Unsupported {
-                what: "hand over in-flight work to the new process; use `--in-flight drain` or `--in-flight abort`",
-            }),
+            _ => Err(Error::Unsupported { what: DELEGATION }),
         }
     }
 

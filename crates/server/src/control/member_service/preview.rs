@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_api::preview::predict;
+use aegis_updates_api::preview::{add_delegation_errors, predict};
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_model::fleet::view::{ClusterView, Host, Liveness};
@@ -60,6 +60,7 @@ impl MemberService {
                 check.apply_to(stored_bytes, node);
             }
         }
+        add_delegation_errors(&mut preview, &request.spec);
         LeaderResponse::Known(preview)
     }
 

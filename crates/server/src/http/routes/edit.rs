@@ -10,6 +10,7 @@ use aegis_updates_cluster::state_machine::validation::check_url;
 use aegis_updates_model::plans::origins::{archive_digest, with_archive_digest};
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::spec::{Release, Spec};
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::{balancer_waits, spec};
 
 use super::compat::read_back_plan;
@@ -136,7 +137,8 @@ async fn check_fetchable(call: &Call, plan: &Plan, release: &Release) -> Result<
         release: Some(release.clone()),
         drain_ms: None,
         nodes: plan.requested_nodes.clone(),
-        strategy: plan.strategy.clone(),
+        // The preview must not report errors that the strategy causes.
+        strategy: Strategy::default(),
         data: plan.data.clone().unwrap_or_default(),
     };
     let waves = call.api.core.preview(spec).await?.waves;
