@@ -14,6 +14,7 @@ use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::released_text::explain_code;
 use clap::{Args, Subcommand};
 use serde::Serialize;
@@ -229,6 +230,8 @@ const PLANS: &[Column<Plan>] = columns![Plan:
 const PLAN: &[Column<Plan>] = columns![Plan:
     "plan" id, "kind" kind, "version" version, "status" status, "failure" failure, "detail" detail as format_detail,
     "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
+    "hard fork" strategy.hard_fork as format_hard_fork, "data copy" back_up_data as format_data_copy,
+    "data checks" data_policy as format_data_checks, "rollback checks" rollback_data_policy as format_data_checks,
     "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
     "ended" ended_at, "mixed versions" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
     "next" next,
@@ -240,6 +243,23 @@ const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
 
 fn format_detail(detail: &Option<String>) -> String {
     output::cell(&detail.as_deref().map(explain_code))
+}
+
+fn format_hard_fork(is_hard_fork: &bool) -> String {
+    output::cell(&is_hard_fork.then_some("all nodes stop at once, which causes downtime"))
+}
+
+fn format_data_copy(backs_up_data: &bool) -> String {
+    let text = "each node's data directory is copied before the release starts";
+    output::cell(&backs_up_data.then_some(text))
+}
+
+/// Formats the flags that relax the data checks, as an approver sees them.
+fn format_data_checks(policy: &Option<DataPolicy>) -> String {
+    let mut lines = Vec::from_iter(policy.iter().flat_map(DataPolicy::statement_lines));
+    let nodes = policy.as_ref().and_then(|it| it.accept_loss_on.as_ref());
+    lines.extend(nodes.map(|nodes| format!("accept-loss-on {}", output::cell(nodes))));
+    output::cell(&(!lines.is_empty()).then(|| lines.join(", ")))
 }
 
 pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
@@ -508,6 +528,18 @@ mod tests {
     use aegis_updates_api::problem::Problem;
 
     use super::*;
+
+    #[test]
+    fn data_checks_are_shown_only_if_relaxed() {
+        assert_eq!(format_data_checks(&None), "-");
+        assert_eq!(format_data_checks(&Some(DataPolicy::recovery())), "-");
+        let mut policy = DataPolicy::new(&["vault".to_owned()], true).unwrap();
+        policy.accept_loss_on = Some(vec!["n2".parse().unwrap()]);
+        assert_eq!(
+            format_data_checks(&Some(policy)),
+            "accept-loss vault, skip-rehearsal, accept-loss-on n2"
+        );
+    }
 
     #[tokio::test]
     async fn only_a_timeout_waits_and_only_for_a_quorum() {
