@@ -127,6 +127,9 @@ pub struct NewestUpdate {
     pub gives_up_writes_on: Vec<NodeName>,
     /// The plan that rolled back the update, or is rolling it back.
     pub taken_back_by: Option<PlanId>,
+    /// The nodes in `back` that `taken_back_by` does not include, such as those outside a scope.
+    #[serde(default)]
+    pub outside_rollback: Vec<NodeName>,
     /// Whether the release is quarantined. It cannot be rolled until it is unquarantined.
     pub in_quarantine: bool,
     /// The SHA-256 to unquarantine, if another build of this version is quarantined. Otherwise null.

@@ -92,6 +92,9 @@ impl NewestUpdate {
             let entry = state.quarantine.get(&binary.digest);
             entry.filter(|entry| entry.is_revoked())
         });
+        let is_outside = |name: &&NodeName| {
+            taken_back_by.is_some_and(|rollback| !rollback.nodes.contains_key(*name))
+        };
         let class = plan.rollback.as_ref().map(|cause| cause.class);
         let detail = wait_reasons::plan_detail(taken_back_by.unwrap_or(plan));
         Self {
@@ -101,6 +104,7 @@ impl NewestUpdate {
                 && plan.nodes.values().all(|node| !node.has_served),
             back_to_revoked: revoked.map(ToString::to_string),
             past_no_return,
+            outside_rollback: back.iter().filter(is_outside).cloned().collect(),
             gives_up_writes_on: nodes_losing_writes.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),

@@ -20,6 +20,7 @@ use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_cluster::advice::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
 use aegis_updates_model::base::duration::format_duration;
+use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::released_text::{explain_code, has_cause, split_log};
 
@@ -297,10 +298,7 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
         (_, Some(plan)) if update.back.is_empty() => {
             format!("{to} was rolled back by {plan}, {ago}")
         }
-        (_, Some(plan)) => format!(
-            "the rollback {plan} of {to} did not finish on {}, {ago}; see `aegis-updates plan show {plan}`",
-            format_names(&update.back.iter().map(|it| it.as_str()).collect::<Vec<_>>())
-        ),
+        (_, Some(plan)) => describe_partial_rollback(update, plan, &ago),
         (PlanStatus::Cancelled, _) if update.back.is_empty() => {
             format!("{to} was cancelled {ago}, and no node runs it")
         }
@@ -331,6 +329,25 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
         ));
     }
     lines
+}
+
+/// Describes a rollback after which nodes remain on the release. It has failed only on its own nodes.
+fn describe_partial_rollback(update: &NewestUpdate, plan: PlanId, ago: &str) -> String {
+    let to = &update.to;
+    let is_outside = |name: &&NodeName| update.outside_rollback.contains(name);
+    let outside = Vec::from_iter(update.outside_rollback.iter().map(NodeName::as_str));
+    let unfinished = update.back.iter().filter(|name| !is_outside(name));
+    let unfinished = Vec::from_iter(unfinished.map(NodeName::as_str));
+    if unfinished.is_empty() {
+        return format!(
+            "{to} was partly rolled back by {plan}, {ago}. That rollback did not include {}",
+            format_names(&outside)
+        );
+    }
+    format!(
+        "the rollback {plan} of {to} did not finish on {}, {ago}; see `aegis-updates plan show {plan}`",
+        format_names(&unfinished)
+    )
 }
 
 /// Reports the quarantine of the update's release, unless a wait already offers to lift it.
