@@ -216,6 +216,7 @@ fn leader_commands(state: &State) -> Vec<Command> {
             commands.extend([false, true].map(|is_reachable| {
                 let node = node.clone();
                 Command::RecordUnreachable(RecordUnreachable {
+                    unreachable_for_ms: None,
                     plan,
                     node,
                     is_reachable,

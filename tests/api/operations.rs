@@ -7,7 +7,7 @@
 //! group of nodes, and a cutover is a roll of one scope. A hold blocks rolls until it expires or is
 //! released.
 
-use aegis_updates_cluster::state_machine::commands::{HoldRolls, RecordUnreachable};
+use aegis_updates_cluster::state_machine::commands::{HoldRolls, RecordUnreachable, Tick};
 use aegis_updates_cluster::state_machine::hold_gates;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::digest::Digest;
@@ -196,12 +196,16 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
                 plan,
                 node,
                 is_reachable: reachable,
+                unreachable_for_ms: None,
             }
             .into(),
         )
         .await;
     }
+    // An outage of a majority leaves only a gap between two commits.
+    rig.must_apply(ME, Tick::after(25_000).into()).await;
     let body = send_expecting(&rig, ApiRequest::get("/scopes/west/partitions"), 200).await;
+    assert_eq!(body["quorum_losses"][0]["fact"]["fact"], "quorum_lost");
     // The records are listed newest first.
     let facts = body["records"].as_array().unwrap().iter();
     assert!(

@@ -91,7 +91,7 @@ async fn scope_cutover_and_rollback_by_name() {
     run_cli_ok(&cluster, "n1", &[&cutover[..], &release_args].concat()).await;
     assert_scope_version("1.1.0").await;
     let (_, text) = run_and_capture(&cluster, &["scope", "partitions", "search"]).await;
-    assert_contains(&text, &["no host was unreachable during p-1"]);
+    assert_contains(&text, &["no outage of more than", "during p-1"]);
     let rollback = ["--yes", "scope", "rollback", "search"];
     run_cli_ok(&cluster, "n3", &rollback).await;
     assert_scope_version("1.0.0").await;

@@ -68,6 +68,10 @@ pub struct Partitions {
     /// The journal records of hosts becoming unreachable or reachable again during that update,
     /// newest first.
     pub records: Vec<Record>,
+    /// The journal records of quorum losses during that update, newest first. Without a quorum, the
+    /// cluster cannot record which hosts are unreachable.
+    #[serde(default)]
+    pub quorum_losses: Vec<Record>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -1,13 +1,16 @@
 //! The `scope` commands. A scope is a named group of nodes that can be updated (rolled) separately,
 //! with its own approvers and rollback setting.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
 use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
+use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::scopes::RollbackPreference;
 use clap::Subcommand;
 
@@ -87,7 +90,7 @@ pub enum ScopeVerb {
     },
     /// List the hosts that were unreachable during a scope's newest update
     ///
-    /// Also shows how long each host was unreachable.
+    /// Also shows how long each host was unreachable, and when the cluster had no quorum.
     Partitions {
         /// Name of the scope
         name: NodeName,
@@ -186,12 +189,15 @@ async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
     let id = fetch_scope(session, name).await?.last_executed_update();
     let id = id.map_err(Failure::usage)?;
     let response: Partitions = session.client.scope_partitions(name).await?;
+    let mut outages = [&response.records[..], &response.quorum_losses].concat();
+    outages.sort_by_key(|record| Reverse(record.cursor()));
     match session.globals.output {
-        Format::Table if response.records.is_empty() => {
-            note!("no host was unreachable during {id}")
+        Format::Table if outages.is_empty() => {
+            let threshold = format_duration(ISOLATED_AFTER.0);
+            note!("no outage of more than {threshold} was recorded during {id}")
         }
-        Format::Table => output::line(&records::lines(&response.records).join("\n")),
-        format => output::print_rows(format, &response, &response.records, records::PLACES),
+        Format::Table => output::line(&records::lines(&outages).join("\n")),
+        format => output::print_rows(format, &response, &outages, records::PLACES),
     }
     Ok(())
 }

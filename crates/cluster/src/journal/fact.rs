@@ -32,7 +32,7 @@ use serde::{Deserialize, Serialize};
 use super::messages::{
     describe_ca_phase, describe_drain_end, describe_invalidation, describe_node_status,
     describe_plan_purpose, describe_result, describe_schedule, describe_scope, describe_step,
-    detail_suffix, names, status_verb,
+    detail_suffix, gap_suffix, names, status_verb,
 };
 use crate::snapshots::Signed;
 
@@ -203,8 +203,8 @@ say!("{node} is labelled {}", labels.join(", "))
     /// `node` is the leader's node, or `None` before the cluster is formed.
     TermOpened { leader: MemberId, node: Option<NodeName>, idle_ms: Option<u64> }
         about () => match node {
-            Some(node) => say!("{node} became the leader"),
-            None => say!("member {leader} became the leader"),
+            Some(node) => say!("{node} became the leader{}", gap_suffix(*idle_ms)),
+            None => say!("member {leader} became the leader{}", gap_suffix(*idle_ms)),
         };
     HandoffFailed { target: Option<MemberId>, reason: String, tries: u32 }
         about () => say!("leadership transfer failed: {reason}");

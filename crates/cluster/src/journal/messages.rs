@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::fleet::ca_rotation::Phase;
 use aegis_updates_model::fleet::observation::Database;
@@ -86,6 +87,13 @@ pub fn describe_schedule(window: Option<&Window>, cohorts: &BTreeSet<String>) ->
         "the window for automatic rolls is {}{cohorts_suffix}",
         window.describe()
     )
+}
+
+/// Describes the gap before a term, if it is longer than an ordinary leader change.
+pub(crate) fn gap_suffix(idle_ms: Option<u64>) -> String {
+    let outage_ms = idle_ms.filter(|idle_ms| *idle_ms > ISOLATED_AFTER.0);
+    let describe = |ms| format!(", after no entry was committed for {}", format_duration(ms));
+    outage_ms.map(describe).unwrap_or_default()
 }
 
 pub(crate) fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {

@@ -9,6 +9,7 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::{Goal, Permit, PermitKind};
 use aegis_updates_model::fleet::node::ReportedResult;
 use aegis_updates_model::fleet::observation::IntentResult;
@@ -18,7 +19,7 @@ use aegis_updates_model::plans::progress::{Status, Step};
 use aegis_updates_model::plans::spec::Binary;
 
 use super::fixture::{Fixture, name};
-use crate::state_machine::commands::{Command, FailNode, RecordUnreachable};
+use crate::state_machine::commands::{Command, FailNode, RecordUnreachable, Tick};
 
 /// Returns the node that the leader proposes to fail, and the failure class.
 fn failed_node(fixture: &Fixture) -> Option<(String, Class)> {
@@ -252,6 +253,19 @@ fn only_updated_nodes_fail_for_staying_unhealthy() {
 }
 
 #[test]
+fn outage_starts_when_the_host_was_last_seen() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.state.head.version = Cluster::SEVENTH;
+    for _ in 0..12 {
+        fixture.commit(Tick::after(0).into());
+    }
+    fixture.set_unreachable(2, 11_000);
+    fixture.commit(fixture.decide().proposal.unwrap());
+    let since_ms = fixture.progress(2).unreachable_since_run_ms.unwrap();
+    assert_eq!(fixture.state.run_ms() - since_ms, 11_000);
+}
+
+#[test]
 fn reachability_changes_are_recorded_once() {
     let mut fixture = Fixture::with_nodes(3);
     let reachable_host = fixture.host(2).clone();
@@ -261,6 +275,7 @@ fn reachability_changes_are_recorded_once() {
             plan,
             node,
             is_reachable,
+            unreachable_for_ms: None,
         };
         assert_eq!(
             fixture.decide().proposal,

@@ -18,6 +18,8 @@ use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::state_machine::commands::{DropScope, RollBackPlan};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::{commands, rollback_preference};
+use aegis_updates_model::base::limits::ISOLATED_AFTER;
+use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::scopes;
 use futures_util::TryStreamExt as _;
 
@@ -119,24 +121,50 @@ async fn rollback(call: Call) -> Result<PlanWriteResponse, Problem> {
 }
 
 /// Lists the journal records in which a host became unreachable (`CutOff`) or reachable again
-/// (`HeardAgain`) during the scope's latest update, newest first.
+/// (`HeardAgain`) during the scope's latest update, and those of quorum losses, newest first.
 async fn partitions(call: Call) -> Result<Partitions, Problem> {
     // `begun` is the scope's most recently executed update.
     let (Scope { begun: plan, .. }, StateRead { state, .. }) = read_scope(&call).await?;
     let mut records = Vec::new();
+    let mut quorum_losses = Vec::new();
     if let Some(id) = plan {
-        let first = state.plan(id)?.created_index;
-        let mut pages = pin!(pages(&call, first, state.head.journal.last_index));
+        let update = state.plan(id)?;
+        let last = state.head.journal.last_index;
+        let mut pages = pin!(pages(&call, update.created_index, last));
         while let Some(page) = pages.try_next().await? {
-            let matching = page.iter().filter(|record| {
-                matches!(record.fact, Fact::CutOff { .. } | Fact::HeardAgain { .. })
-                    && record.fact.about().0 == plan
-            });
-            records.extend(matching.map(|record| (&**record).into()));
+            for record in &page {
+                let is_about_update = record.fact.about().0 == plan;
+                match record.fact {
+                    Fact::CutOff { .. } | Fact::HeardAgain { .. } if is_about_update => {
+                        records.push((&**record).into());
+                    }
+                    Fact::QuorumLost { .. } if is_about_update => {
+                        quorum_losses.push((&**record).into());
+                    }
+                    // A plan records no loss while it rolls back, and only one while it is paused.
+                    Fact::TermOpened {
+                        idle_ms: Some(idle_ms),
+                        ..
+                    } if idle_ms > ISOLATED_AFTER.0 && was_active(update, record.wall_ms) => {
+                        quorum_losses.push((&**record).into());
+                    }
+                    _ => {}
+                }
+            }
         }
     }
     records.reverse();
-    Ok(Partitions { plan, records })
+    quorum_losses.reverse();
+    Ok(Partitions {
+        plan,
+        records,
+        quorum_losses,
+    })
+}
+
+fn was_active(plan: &Plan, wall_ms: u64) -> bool {
+    plan.executed_wall_ms.is_some_and(|start| start <= wall_ms)
+        && plan.ended_wall_ms.is_none_or(|end| wall_ms <= end)
 }
 
 async fn put(call: Call, body: PutScopeRequest) -> Result<WriteOutcome, Problem> {

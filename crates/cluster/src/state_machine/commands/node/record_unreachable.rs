@@ -6,6 +6,7 @@
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::version::Cluster;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
@@ -22,9 +23,19 @@ pub struct RecordUnreachable {
     /// Whether the host is now reachable.
     #[serde(rename = "is_heard")]
     pub is_reachable: bool,
+    /// How long the host has already been unreachable. The outage's duration includes this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreachable_for_ms: Option<u64>,
 }
 
 impl Apply for RecordUnreachable {
+    fn min_cluster_version(&self) -> Cluster {
+        match self.unreachable_for_ms {
+            Some(_) => Cluster::SEVENTH,
+            None => Cluster::FIRST,
+        }
+    }
+
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Leader
     }
@@ -51,7 +62,8 @@ impl Apply for RecordUnreachable {
         };
         context.facts.push(fact);
         if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&self.node) {
-            progress.unreachable_since_run_ms = (!self.is_reachable).then_some(run_ms);
+            let start_ms = run_ms.saturating_sub(self.unreachable_for_ms.unwrap_or(0));
+            progress.unreachable_since_run_ms = (!self.is_reachable).then_some(start_ms);
         }
         Ok(Reply::Done)
     }
