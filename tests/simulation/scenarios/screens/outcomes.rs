@@ -6,9 +6,11 @@ use aegis_updates_cluster::advice::attention::pending_plan_wait;
 use aegis_updates_cluster::advice::wait_reasons::{
     UNIT_NOT_RELOADED, Wait, database_down, drained,
 };
+use aegis_updates_cluster::state_machine::commands::RollBackPlan;
 use aegis_updates_cluster::state_machine::no_return;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::{LossCause, LostData};
@@ -69,6 +71,41 @@ fn rollback_report_states_only_what_the_plan_did() {
         receipt(&plan, None)[0],
         "p-1 stopped, leaving every node unchanged"
     );
+}
+
+#[test]
+fn partial_rollback_is_not_blamed_for_other_nodes() {
+    let mut world = completed();
+    let rollback = RollBackPlan {
+        plan: PlanId(1),
+        nodes: Some(["n3".parse().unwrap()].into()),
+        data: Default::default(),
+    };
+    let operator = Principal::Token {
+        id: "operator".to_owned(),
+        role: Role::Admin,
+    };
+    let leader = world.log.leader.unwrap();
+    world
+        .append(leader, operator, None, rollback.into())
+        .unwrap();
+    run_for(&mut world, 120_000);
+    let status = &leader_state(&mut world).plans[&PlanId(2)].status;
+    assert_eq!(*status, Status::Completed);
+
+    let mut summary = summary(&world, true);
+    let render = |summary: &Summary| {
+        let text = screen(summary, false).join(" ");
+        Vec::from_iter(text.split_whitespace()).join(" ")
+    };
+    let text = render(&summary);
+    assert!(text.contains("did not include n1 and n2"), "{text}");
+    assert!(!text.contains("did not finish"), "{text}");
+
+    let update = summary.newest_update.as_mut().unwrap();
+    update.back.push("n3".parse().unwrap());
+    let text = render(&summary);
+    assert!(text.contains("did not finish on n3,"), "{text}");
 }
 
 #[test]
