@@ -84,8 +84,8 @@ impl Connection {
         if endpoints.is_empty() {
             return Err(malformed("the list of members is empty".to_owned()));
         }
-        // A token that was read from a file ends with a newline.
-        let token = token.trim();
+        // A token that was read from a file ends with a newline, and can start with a byte order mark.
+        let token = aegis_updates_host_os::storage::text::trim(token);
         if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(malformed(
                 "the token is empty or has invalid characters".to_owned(),

@@ -172,3 +172,27 @@ async fn plain_and_delegated_targets_are_explained() {
     assert!(plain.contains("no release manifest") && delegated.contains("delegated to role team"));
     assert!(verified.releases.is_empty());
 }
+
+#[tokio::test]
+async fn metadata_copied_as_text_is_rejected_with_the_cause() {
+    let fixture = RepositoryFixture::new().await;
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let mut files = editor.newest_metadata().unwrap().into_iter();
+    let (name, text) = files.find(|it| it.0.ends_with("targets.json")).unwrap();
+    for (converted, cause) in [
+        (text.replace('\n', "\r\n"), "CRLF line endings"),
+        (format!("\u{feff}{text}"), "a byte order mark"),
+    ] {
+        fs::write(
+            fixture.path(&format!("repository/metadata/{name}")),
+            converted,
+        )
+        .unwrap();
+        let expected = format!("{name} has {cause}");
+        let read = fixture.read_error().await;
+        assert!(read.contains(&expected), "{read}");
+        let renewed = editor.renew(&[fixture.key_path("repository")], YEAR).await;
+        let renewed = renewed.unwrap_err().to_string();
+        assert!(renewed.contains(&expected), "{renewed}");
+    }
+}

@@ -29,6 +29,16 @@ async fn oversized_input_is_refused() {
             says 'Restore the state' $UPDATER cluster restore <(cat saved) < /dev/null"#,
         ),
         (
+            "backup saved on Windows",
+            r#"au cluster backup | sed 's/$/\r/' > crlf
+            printf '\xef\xbb\xbf' | cat - crlf > marked
+            iconv -f UTF-8 -t UTF-16 crlf > wide
+            for file in crlf marked wide; do
+                says 'Restore the state' $UPDATER cluster restore $file < /dev/null
+                says 'Restore the state' $UPDATER cluster restore <(cat $file) < /dev/null
+            done"#,
+        ),
+        (
             "long version",
             r#"mint 1.1.0 binary; longest=1.1.0-$(printf 'a%.0s' {1..249})
             au release upload $longest binary

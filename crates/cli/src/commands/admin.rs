@@ -11,9 +11,10 @@
 use std::path::PathBuf;
 
 use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
+use aegis_updates_host_os::storage::text;
 use aegis_updates_host_release::trust::keys;
 use aegis_updates_model::access::replacement::{Replacement, statement};
-use aegis_updates_model::base::base64::Base64;
+use aegis_updates_model::base::base64::{Base64, Malformed};
 use clap::Subcommand;
 
 use crate::exit::{Exit, Failure};
@@ -60,7 +61,7 @@ pub enum AdminVerb {
         #[arg(long = "with", value_name = "NEW")]
         new: String,
         /// Signature printed by `admin sign`. Repeat for each approver
-        #[arg(long = "signature", value_name = "SIGNATURE", required = true)]
+        #[arg(long = "signature", value_name = "SIGNATURE", required = true, value_parser = parse_signature)]
         signatures: Vec<Base64>,
         /// Identity epoch that the approvers passed to `admin sign`, if any
         #[arg(long, value_name = "EPOCH")]
@@ -203,4 +204,10 @@ async fn replace(session: &Session, body: ReplaceAdmin, current_epoch: u64) -> R
     note!("tokens that {old} created in the last 7 days are revoked");
     note!("older tokens remain valid; review them with `aegis-updates token list`");
     Ok(())
+}
+
+/// Parses a signature that may have been saved by an editor or wrapped by a mail client.
+fn parse_signature(pasted: &str) -> Result<Base64, Malformed> {
+    let joined: String = text::trim(pasted).split_whitespace().collect();
+    joined.parse()
 }

@@ -141,7 +141,8 @@ fn read_backup(file: &Path) -> Result<Records, Failure> {
     } else {
         Box::new(File::open(file).map_err(io_error)?)
     };
-    let mut lines = export_lines::read(source);
+    let mut lines = export_lines::read(source)
+        .skip_while(|line| line.as_deref().is_ok_and(export_lines::is_blank));
     let first_line = lines.next().transpose().map_err(io_error)?;
     let first_line = first_line.unwrap_or_default();
     format::check(&first_line).map_err(|version_error| invalid(version_error.to_string()))?;

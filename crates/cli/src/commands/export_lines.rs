@@ -4,6 +4,8 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
+use aegis_updates_host_os::storage::text;
+
 /// How the first line of a backup starts.
 const HEADER_START: &str = "{\"backup\"";
 /// A header holds the retained plans in addition to the state that is restored.
@@ -13,21 +15,32 @@ const RECORD_SIZE_MAX: usize = 8 << 20;
 
 /// Returns whether `line` is the header of a backup.
 pub(super) fn is_header(line: impl AsRef<[u8]>) -> bool {
-    line.as_ref().starts_with(HEADER_START.as_bytes())
+    line.as_ref()
+        .trim_ascii_start()
+        .starts_with(HEADER_START.as_bytes())
 }
 
-/// Returns the lines of `source` with their line endings. The caller must stop at the first error.
+pub(super) fn is_blank(line: &[u8]) -> bool {
+    line.trim_ascii().is_empty()
+}
+
+/// Returns the lines of `source` as UTF-8, with their line endings. The caller must stop at the
+/// first error.
 pub(super) fn read(source: impl Read) -> impl Iterator<Item = io::Result<Vec<u8>>> {
-    let mut source = BufReader::new(source);
+    let mut source = BufReader::new(text::decoder(source));
     (1..).map_while(move |number| read_line(&mut source, number).transpose())
 }
 
-fn read_line(source: &mut impl BufRead, number: u64) -> io::Result<Option<Vec<u8>>> {
+fn read_line(source: &mut impl BufRead, number: usize) -> io::Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     for size_max in [RECORD_SIZE_MAX, HEADER_SIZE_MAX] {
         let remaining = (size_max - line.len()) as u64;
         source.take(remaining).read_until(b'\n', &mut line)?;
         if line.len() < size_max || line.ends_with(b"\n") {
+            // A line that is not JSON may be encrypted, which the caller reports.
+            if matches!(line[..], [b'{', ..] | [0, b'{', ..]) {
+                text::validate(&line, number)?;
+            }
             return Ok((!line.is_empty()).then_some(line));
         }
         if !is_header(&line) {

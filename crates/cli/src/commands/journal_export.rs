@@ -20,7 +20,7 @@ use aegis_updates_model::base::ids::{NodeName, SnapshotId};
 use aegis_updates_model::releases::certificate::verify_signature;
 use serde::{Deserialize, Serialize};
 
-use super::export_lines::{self, is_header};
+use super::export_lines::{self, is_blank, is_header};
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::output;
@@ -150,7 +150,8 @@ fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failu
     let read_error = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
     let file = File::open(path).map_err(|error| read_error(error.to_string()))?;
     let lines = (1_u64..).zip(export_lines::read(file));
-    let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_header));
+    let is_skipped = |line: &[u8]| is_header(line) || is_blank(line);
+    let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_skipped));
     Ok(records.map(move |(number, line)| {
         let line = line.map_err(|error| read_error(error.to_string()))?;
         format::check(&line).map_err(|version_error| read_error(version_error.to_string()))?;

@@ -30,7 +30,7 @@ pub enum Hidden {
     Wrapper,
     #[error("the new ones could name a directory that the rehearsal does not isolate")]
     UnknownFlags,
-    #[error("the daemon cannot read or parse {}", .0.display())]
+    #[error("the daemon cannot read or parse {}, which systemd expects in UTF-8 without a byte order mark", .0.display())]
     UnreadableFile(PathBuf),
     /// systemd would refuse the start.
     #[error("its EnvironmentFile= {} does not exist", .0.display())]

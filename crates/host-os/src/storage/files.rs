@@ -12,7 +12,7 @@ use aegis_updates_fail_point::fail_point;
 use aegis_updates_model::data::unknown::Unknown;
 use rustix::fs::OFlags;
 
-use super::guarded;
+use super::{guarded, text};
 
 /// The size limit of a text file that an operator provides. A system's CA bundle is below 1 MiB.
 const TEXT_SIZE_MAX: u64 = 16 << 20;
@@ -143,15 +143,14 @@ pub fn entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
         .map_err(io_context("list", directory))
 }
 
-/// Reads a text file that an operator provides, without the byte order mark that some editors add.
+/// Reads a text file that an operator provides, in any encoding that `text::decode` accepts.
 pub fn read_text(path: &Path) -> io::Result<String> {
     read_text_from(guarded::open_input(path)?)
 }
 
 /// Like `read_text`, for a stream such as stdin.
 pub fn read_text_from(source: impl Read) -> io::Result<String> {
-    let text = io::read_to_string(read_limited(source, TEXT_SIZE_MAX)?.as_slice())?;
-    Ok(strip_bom(&text).to_owned())
+    Ok(text::decode(&read_limited(source, TEXT_SIZE_MAX)?)?)
 }
 
 /// Like `read_text`, with the lower size limit of a configuration or environment file.
@@ -168,16 +167,9 @@ fn read_limited(source: impl Read, limit: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Removes a leading byte order mark.
-pub fn strip_bom(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}')
-}
-
-/// Like `read_text`, for a PEM file, whose comments need not be UTF-8. Concatenated files can have
-/// a byte order mark before each block.
+/// Like `read_text`, for a PEM file, whose comments need not be UTF-8.
 pub fn read_pem(path: &Path) -> io::Result<String> {
-    read_limited(guarded::open_input(path)?, TEXT_SIZE_MAX)
-        .map(|bytes| String::from_utf8_lossy(&bytes).replace('\u{feff}', ""))
+    read_limited(guarded::open_input(path)?, TEXT_SIZE_MAX).map(|bytes| text::decode_lossy(&bytes))
 }
 
 /// Reads a file, or returns `None` if it does not exist. Another user's file has a size limit.
@@ -304,9 +296,9 @@ mod tests {
     #[test]
     fn settings_have_a_lower_size_limit() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        file.as_file().set_len(SETTINGS_SIZE_MAX).unwrap();
+        fs::write(&file, " ".repeat(SETTINGS_SIZE_MAX as usize)).unwrap();
         read_settings(file.path()).unwrap();
-        file.as_file().set_len(SETTINGS_SIZE_MAX + 1).unwrap();
+        fs::write(&file, " ".repeat(SETTINGS_SIZE_MAX as usize + 1)).unwrap();
         let error = read_settings(file.path()).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
         read_text(file.path()).unwrap();

@@ -10,3 +10,4 @@ pub mod mirrored;
 #[cfg(feature = "testing")]
 pub mod released_files;
 pub mod space;
+pub mod text;

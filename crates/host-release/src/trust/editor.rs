@@ -334,7 +334,11 @@ impl LocalRepository {
                 .expiration_enforcement(ExpirationEnforcement::Unsafe)
                 .load()
                 .await;
-        Ok((loaded.map_err(tuf_error)?, root))
+        let explain = |error| {
+            let remark = super::converted::remark(&self.newest_metadata().unwrap_or_default());
+            anyhow!("{:#}{remark}", tuf_error(error))
+        };
+        Ok((loaded.map_err(explain)?, root))
     }
 
     /// Signs and writes the targets, snapshot and timestamp metadata with this version.

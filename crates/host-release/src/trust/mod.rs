@@ -9,6 +9,7 @@
 //! The submodules also contain the publisher's tools behind `aegis-updates release`: creating keys,
 //! and editing, publishing and packing a repository.
 
+mod converted;
 pub mod editor;
 mod error;
 pub mod keys;

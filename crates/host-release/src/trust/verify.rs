@@ -109,7 +109,10 @@ pub async fn read(
         .expiration_enforcement(ExpirationEnforcement::Unsafe)
         .load()
         .await
-        .map_err(|error| verification_error(code(&error), describe_error(&error)))?;
+        .map_err(|error| {
+            let remark = super::converted::remark(&files.loaded_files());
+            verification_error(code(&error), describe_error(&error) + &remark)
+        })?;
     let (root, timestamp) = (&loaded.root().signed, &loaded.timestamp().signed);
     let (snapshot, targets) = (&loaded.snapshot().signed, &loaded.targets().signed);
     let (earliest_expiry_ms, role, at) = earliest_expiry(&loaded);

@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aegis_updates_host_os::process::subprocess;
+use aegis_updates_host_os::storage::files::{read_pem, read_text};
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
 use aegis_updates_model::base::address::redact_url;
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -88,22 +89,19 @@ impl Check {
     }
 
     fn client(&self, time_limit: Duration) -> anyhow::Result<reqwest::Client> {
-        let read = |key: &str, path: &PathBuf| {
-            aegis_updates_host_os::storage::files::read_text(path)
-                .with_context(|| format!("{key}: {}", path.display()))
-        };
+        let name = |key: &str, path: &PathBuf| format!("{key}: {}", path.display());
         let trust = match &self.ca_file {
             None => TlsTrust::System,
             Some(path) => {
-                let trusted =
-                    TrustedCertificates::with_system_roots(read("ca_file", path)?.as_bytes());
+                let pem = read_pem(path).with_context(|| name("ca_file", path))?;
+                let trusted = TrustedCertificates::with_system_roots(pem.as_bytes());
                 TlsTrust::Custom(trusted.map_err(|error| anyhow!("ca_file: {error}"))?)
             }
         };
         let text = self
             .headers_file
             .as_ref()
-            .map(|path| read("headers_file", path));
+            .map(|path| read_text(path).with_context(|| name("headers_file", path)));
         let mut headers = HeaderMap::new();
         for (index, line) in text.transpose()?.unwrap_or_default().lines().enumerate() {
             if line.trim().is_empty() || line.starts_with('#') {

@@ -6,6 +6,7 @@
 use std::future::Future;
 
 use aegis_updates_api::{EmptyBody, Success};
+use aegis_updates_host_os::storage::text;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::limits::BACKUP_SIZE_MAX;
 use axum::body::{Body, Bytes};
@@ -244,7 +245,8 @@ impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
     async fn read(call: &mut Call, body: Body) -> Result<Self, Problem> {
         let bytes = read_body(body, body_max(call)).await?;
         call.set_idempotency_key(&bytes)?;
-        let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
+        let text = decode_body(bytes, body_max(call))?;
+        let bytes = if text.is_empty() { "{}" } else { &text }.as_bytes();
         // Serde would fill a struct from an array. Some clients encode an empty object as `[]`.
         if bytes.trim_ascii().starts_with(b"[") && bytes.trim_ascii() != b"[]" {
             return Err(Kind::MalformedBody.problem("the request body must be a JSON object"));
@@ -321,12 +323,25 @@ async fn read_body(body: Body, size_max: usize) -> Result<Bytes, Problem> {
     let timed_out = |_| Kind::BodyTooSlow.problem("timed out reading the request body");
     match collected.map_err(timed_out)? {
         Ok(collected) => Ok(collected.to_bytes()),
-        Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(Kind::BodyTooLarge
-            .problem(format!(
-                "the request body exceeds the limit of {size_max} bytes"
-            ))),
+        Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(too_large(size_max)),
         Err(error) => {
             Err(Kind::MalformedBody.problem(format!("failed to read the request body: {error}")))
         }
     }
+}
+
+/// Converts a body to UTF-8. UTF-16 can grow in the process, so the size limit applies again.
+fn decode_body(bytes: Bytes, size_max: usize) -> Result<String, Problem> {
+    let text = text::decode(&bytes)
+        .map_err(|error| Kind::MalformedBody.problem(format!("invalid request body: {error}")))?;
+    if text.len() > size_max {
+        return Err(too_large(size_max));
+    }
+    Ok(text)
+}
+
+fn too_large(size_max: usize) -> Problem {
+    Kind::BodyTooLarge.problem(format!(
+        "the request body exceeds the limit of {size_max} bytes"
+    ))
 }

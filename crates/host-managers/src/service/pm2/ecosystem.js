@@ -24,8 +24,12 @@ const texts = (values) => {
   return Object.fromEntries(defined.map(([key, value]) => [key, text(value)]));
 };
 
+let isUtf16 = false;
+
 function evaluate() {
-  const config = parseConfig(fs.readFileSync(file), file);
+  const bytes = fs.readFileSync(file);
+  isUtf16 = bytes.includes(0);
+  const config = parseConfig(bytes, file);
   const app = [config.apps ?? config.pm2 ?? config].flat().find((it) => String(it.name) === name);
   if (!app) return null;
   const { args, env, ...other } = app;
@@ -77,6 +81,7 @@ try {
   result = app ? { Ok: { ...app, computed: computedKeys(app), missing } } : { Err: "NoSuchApp" };
 } catch (error) {
   // The message can quote the file, which holds secrets.
-  result = { Err: { Throws: error instanceof Error ? String(Reflect.get(error, "code") ?? error.name) : "Error" } };
+  const kind = error instanceof Error ? String(Reflect.get(error, "code") ?? error.name) : "Error";
+  result = { Err: { Throws: isUtf16 ? `${kind}, because PM2 needs UTF-8 and not UTF-16` : kind } };
 }
 process.stdout.write(`\n${JSON.stringify(result)}\n`, () => process.exit(0));

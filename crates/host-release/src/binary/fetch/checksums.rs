@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use aegis_updates_host_os::storage::text::decode_lossy;
 use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
 use futures_util::future::join_all;
@@ -68,7 +69,7 @@ async fn read_list(client: &Client, url: &str, list: &str) -> Result<Digest, Err
     let name = file_url.path().rsplit('/').next().unwrap_or_default();
     let list_url = file_url.join(&format!("./{}", list.replace("{}", name)));
     let list_url = list_url.map_err(|_| not_published(list))?;
-    let text = decode_text(&read_to_vec(&client.at(list_url.as_str())?, &LIMITS).await?);
+    let text = decode_lossy(&read_to_vec(&client.at(list_url.as_str())?, &LIMITS).await?);
     let listed = find_digest(&text, &percent_decode_str(name).decode_utf8_lossy());
     // A file that belongs to one release may hold only the digest, or name it by its build path.
     let is_single = list.contains("{}") && text.trim().lines().count() == 1;
@@ -76,19 +77,6 @@ async fn read_list(client: &Client, url: &str, list: &str) -> Result<Digest, Err
     listed
         .or_else(single)
         .ok_or_else(|| not_published(list_url.as_str()))
-}
-
-/// Decodes UTF-8, or UTF-16 with a byte order mark as PowerShell writes it.
-fn decode_text(bytes: &[u8]) -> String {
-    let utf16 = |bytes: &[u8], to_unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = bytes.as_chunks().0.iter().copied().map(to_unit).collect();
-        String::from_utf16_lossy(&units)
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => String::from_utf8_lossy(rest).into_owned(),
-    }
 }
 
 /// Splits a line in the form `DIGEST  file`, `DIGEST *./file`, `SHA256 (file) = DIGEST` or

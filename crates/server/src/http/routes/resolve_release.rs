@@ -431,7 +431,7 @@ pub(crate) fn release_version(text: &str) -> Result<Version, Problem> {
 }
 
 pub fn sha256(text: &str) -> Result<Digest, Problem> {
-    Digest::pasted(text).map_err(|_| {
+    Digest::pasted(aegis_updates_host_os::storage::text::trim(text)).map_err(|_| {
         Kind::MalformedSha256.problem(format!(
             "`{}` is not a valid SHA-256 digest",
             truncate_input(text)
