@@ -65,12 +65,48 @@ impl Operator {
     }
 
     /// Writes a file in the home directory and returns its path.
-    fn write_file(&self, name: &str, text: &str) -> String {
+    pub fn write_file(&self, name: &str, text: impl AsRef<[u8]>) -> String {
         let path = self.home.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, text).unwrap();
         path.to_str().unwrap().to_owned()
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn context_token_goes_over_http_only_to_its_own_endpoints() {
+    let rig = Rig::with_nodes(1).await;
+    let operator = Operator::new(&rig);
+    let file = operator.write_file("context.token", secret_of(Role::Viewer));
+    let whoami = async |own: &str, flags: &[&str]| {
+        let contexts =
+            format!("current = 'a'\n[contexts.a]\nendpoints = ['{own}']\ntoken_file = '{file}'\n");
+        operator.write_file(".config/aegis-updates/cli.toml", contexts);
+        let arguments = [&["token", "whoami", "-o", "name"], flags].concat();
+        operator.run(&arguments, &[]).await
+    };
+    let http = format!("http://{}", rig.api);
+    let https = format!("https://{}", rig.api);
+    let other_path = format!("{http}/other");
+    for (own, flags) in [
+        (&https, vec![]),
+        (&https, vec!["--context", "a", "--endpoint", &http]),
+        (&other_path, vec![]),
+        (&http, vec!["--endpoint", &http, "--endpoint", &other_path]),
+    ] {
+        let refused = whoami(own, &flags).await;
+        assert_eq!(refused.status, 2, "{own} {flags:?}: {}", refused.stderr);
+        assert_contains(&refused.stderr, &["--token-file"]);
+    }
+    for (own, flags) in [
+        (&https, vec!["--token-file", &file]),
+        (&format!("{http}/"), vec![]),
+        (&http, vec!["--endpoint", &http, "--endpoint", &https]),
+    ] {
+        let sent = whoami(own, &flags).await;
+        assert_eq!(sent.stdout, "token viewer-1\n", "{own}: {}", sent.stderr);
+    }
+    rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -87,11 +123,11 @@ async fn token_sources_follow_precedence_order() {
     );
 
     // The token file of the current context has the lowest precedence.
-    let context = operator.write_file("context.token", &secret_of(Role::Viewer));
+    let context = operator.write_file("context.token", secret_of(Role::Viewer));
     let contexts = format!(
         "current = \"here\"\n[contexts.here]\nendpoints = []\ntoken_file = \"{context}\"\n"
     );
-    operator.write_file(".config/aegis-updates/cli.toml", &contexts);
+    operator.write_file(".config/aegis-updates/cli.toml", contexts);
     assert_eq!(operator.run(&whoami, &[]).await.stdout, "token viewer-1\n");
 
     // The token variable overrides it, unless the variable is empty.
@@ -108,7 +144,7 @@ async fn token_sources_follow_precedence_order() {
     );
 
     // A token file from the environment or the command line overrides both.
-    let file = operator.write_file("admin.token", &format!("{}\n", secret_of(Role::Admin)));
+    let file = operator.write_file("admin.token", format!("{}\n", secret_of(Role::Admin)));
     let both = [token_env[0], ("AEGIS_UPDATES_TOKEN_FILE", file.as_str())];
     assert_eq!(operator.run(&whoami, &both).await.stdout, "token admin-1\n");
     let flag = [&whoami[..], &["--token-file", file.as_str()]].concat();
@@ -401,7 +437,7 @@ async fn unauthorized_upload_reports_forbidden() {
     let operator = Operator::new(&rig);
     // The file is large, so the server rejects the request while the CLI is still sending. Repeat,
     // because the timing varies.
-    let file = operator.write_file("program", &"x".repeat(12 << 20));
+    let file = operator.write_file("program", "x".repeat(12 << 20));
     let secret = secret_of(Role::Viewer);
     let environment = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     for _ in 0..5 {

@@ -19,6 +19,7 @@ mod client_rejections;
 mod cluster_version;
 mod command_sweep;
 mod edits;
+mod encodings;
 mod failed_writes;
 mod growth;
 mod in_memory;

@@ -5,12 +5,14 @@
 //! files or the environment, never from flags.
 
 use std::collections::BTreeMap;
+use std::env::VarError;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::storage::{files, text};
 use anyhow::Context as _;
+use reqwest::Url;
 use serde::Deserialize;
 
 use super::exit::Failure;
@@ -69,7 +71,7 @@ pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session,
     }
     let ca_file = globals.ca_file.as_ref().or(context.ca_file.as_ref());
     let ca_pem = ca_file
-        .map(|path| read_file(path, files::read_text))
+        .map(|path| read_file(path, files::read_pem))
         .transpose()?;
     let client = Client::new(Settings {
         endpoints,
@@ -89,16 +91,51 @@ pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session,
 /// Reads the token from `--token-file`, `AEGIS_UPDATES_TOKEN` or the context's token file, in that
 /// order of precedence.
 fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure> {
-    let from_env = std::env::var("AEGIS_UPDATES_TOKEN").unwrap_or_default();
-    let path = match &globals.token_file {
-        Some(path) => path,
-        None if !from_env.trim().is_empty() => return Ok(Some(from_env.trim().to_owned())),
-        None => match &context.token_file {
-            Some(path) => path,
-            None => return Ok(None),
-        },
+    if let Some(path) = &globals.token_file {
+        return read_secret(path).map(Some).map_err(Failure::usage);
+    }
+    if let Some(token) = token_from_environment()? {
+        return Ok(Some(token));
+    }
+    let Some(path) = &context.token_file else {
+        return Ok(None);
     };
-    Ok(Some(read_secret(path).map_err(Failure::usage)?))
+    if let Some(other) = globals
+        .endpoint
+        .iter()
+        .find(|it| !context.may_send_token(it))
+    {
+        return Err(Failure::usage(format!(
+            "{other} is not an endpoint of the context, so the context's token is not sent to it over \
+             plain HTTP; pass a token for that endpoint with `--token-file FILE`"
+        )));
+    }
+    read_secret(path).map(Some).map_err(Failure::usage)
+}
+
+/// Returns `AEGIS_UPDATES_TOKEN`, unless it is unset or blank.
+fn token_from_environment() -> Result<Option<String>, Failure> {
+    match std::env::var("AEGIS_UPDATES_TOKEN") {
+        Ok(value) => Ok(Some(text::trim(&value).to_owned()).filter(|it| !it.is_empty())),
+        Err(VarError::NotPresent) => Ok(None),
+        Err(VarError::NotUnicode(_)) => Err(Failure::usage(
+            "AEGIS_UPDATES_TOKEN is not UTF-8; if it comes from a UTF-16 file, use `--token-file FILE`",
+        )),
+    }
+}
+
+impl Context {
+    /// Whether this context's token may go to `address`. Plain HTTP does not authenticate the
+    /// server, so a mistyped address or another cluster would receive the token. A context without
+    /// endpoints is not tied to a cluster.
+    fn may_send_token(&self, address: &str) -> bool {
+        let normalize = |text: &str| Url::parse(text.trim_end_matches('/')).ok();
+        let is_same =
+            |own: &String| normalize(own).is_some_and(|own| Some(own) == normalize(address));
+        !address.starts_with("http://")
+            || self.endpoints.is_empty()
+            || self.endpoints.iter().any(is_same)
+    }
 }
 
 /// Parses an endpoint: `unix:PATH`, or an HTTP or HTTPS URL.
