@@ -375,6 +375,7 @@ fn is_unchanged(one: &State, other: &State) -> bool {
         scopes,
         floors,
         uploads,
+        attempts,
     } = one;
     let head = ClusterMeta {
         clock: other.head.clock,
@@ -394,6 +395,7 @@ fn is_unchanged(one: &State, other: &State) -> bool {
         && *scopes == other.scopes
         && *floors == other.floors
         && *uploads == other.uploads
+        && *attempts == other.attempts
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -7,11 +7,14 @@
 //! group of nodes, and a cutover is a roll of one scope. A hold blocks rolls until it expires or is
 //! released.
 
-use aegis_updates_cluster::state_machine::commands::{HoldRolls, RecordUnreachable, Tick};
+use aegis_updates_cluster::state_machine::commands::{
+    HoldRolls, RaiseVersion, RecordUnreachable, Tick,
+};
 use aegis_updates_cluster::state_machine::hold_gates;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::base::version::Supported;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TEST_BINARY};
@@ -172,6 +175,30 @@ async fn successor_plan_waits_for_node_in_progress() {
         "{explanation}"
     );
     rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn editing_a_scopes_nodes_keeps_its_rollback_policy() {
+    let rig = Rig::with_nodes(3).await;
+    let supported = [1, 2, 3].map(|number| (node_name(number), Supported::THIS_BUILD));
+    let raise = RaiseVersion {
+        to: None,
+        supported: supported.into(),
+    };
+    rig.must_apply(ME, raise.into()).await;
+    let scope = json!({ "nodes": ["node-2"], "rollback": "manual" });
+    send_expecting(&rig, ApiRequest::put("/scopes/west", scope), 200).await;
+    let edit = |body| ApiRequest::post("/scopes/west/nodes", body);
+    let swap = json!({ "add": ["node-3"], "remove": ["node-2"] });
+    send_expecting(&rig, edit(swap), 200).await;
+    let refused = send_expecting(&rig, edit(json!({ "remove": ["node-3"] })), 422).await;
+    assert!(
+        refused.to_string().contains("scope remove west"),
+        "{refused}"
+    );
+    let body = send_expecting(&rig, ApiRequest::get("/scopes/west"), 200).await;
+    assert_eq!(body["scope"]["nodes"], json!(["node-3"]));
+    assert_eq!(body["scope"]["rollback"], "manual");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

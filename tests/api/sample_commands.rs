@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use aegis_updates_cluster::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_cluster::state_machine::commands::{
     AbortSnapshot, AcknowledgeLoss, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change,
-    ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan,
-    HoldRolls, InheritNode, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp,
-    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PublishPolicy,
-    PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot,
-    ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan,
-    RotateToken, ScheduleRolls, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
-    UpdateMetadata,
+    ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, EditScope,
+    ExecutePlan, HoldRolls, InheritNode, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown,
+    MarkNodeUp, OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal,
+    PublishPolicy, PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold,
+    ReleaseSlot, ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken,
+    RollBackPlan, RotateToken, ScheduleRolls, SkipNode, StartCaRotation, TrustRepository,
+    UndrainNode, UpdateMetadata,
 };
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
@@ -266,6 +266,11 @@ pub fn shared_state_commands() -> Vec<Command> {
                 approvers: ["nobody".to_owned()].into(),
                 rollback: None,
             },
+        }),
+        Command::EditScope(EditScope {
+            name: node_name(2),
+            add: [node_name(1)].into(),
+            remove: [node_name(2)].into(),
         }),
         Command::DropScope(DropScope { name: node_name(2) }),
         Command::RecordUpload(RecordUpload {

@@ -10,9 +10,9 @@ use std::collections::BTreeSet;
 
 use aegis_updates_cluster::state_machine::apply::apply;
 use aegis_updates_cluster::state_machine::commands::{
-    AcceptPermit, AcknowledgeLoss, Apply as _, Change, Command, CreateToken, FormCluster,
-    OpenMembership, OpenTerm, PausePlan, PublishPolicy, RaiseVersion, RecordNoReturn, Settings,
-    Tick,
+    AcceptPermit, AcknowledgeLoss, Apply as _, Change, Command, CreateToken, EditScope,
+    FormCluster, OpenMembership, OpenTerm, PausePlan, PublishPolicy, RaiseVersion, RecordNoReturn,
+    Settings, Tick,
 };
 use aegis_updates_cluster::state_machine::state::{ClusterMeta, State};
 use aegis_updates_cluster::state_machine::submission::{Position, RequestKey, Submission};
@@ -154,6 +154,15 @@ fn entries() -> Vec<(&'static str, Submission)> {
         (
             "publish_policy",
             PublishPolicy::Sharing(SharingPolicy { enabled: false }).into(),
+        ),
+        (
+            "edit_scope",
+            EditScope {
+                name: "west".parse().unwrap(),
+                add: ["a".parse().unwrap()].into(),
+                remove: ["b".parse().unwrap()].into(),
+            }
+            .into(),
         ),
     ];
     commands

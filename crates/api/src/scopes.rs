@@ -49,6 +49,20 @@ pub struct PutScopeRequest {
     pub rollback: Option<RollbackPreference>,
 }
 
+/// A change to a scope's nodes that keeps its approvers and rollback setting.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EditScopeRequest {
+    /// The nodes to add.
+    #[serde(default)]
+    #[schema(value_type = Vec<NodeName>)]
+    pub add: BTreeSet<NodeName>,
+    /// The nodes to remove, which may be among `removed_nodes`. At least one node must remain.
+    #[serde(default)]
+    #[schema(value_type = Vec<NodeName>)]
+    pub remove: BTreeSet<NodeName>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Scopes {
     pub scopes: Vec<Scope>,

@@ -13,5 +13,6 @@ pub mod cache;
 pub mod decision;
 pub mod journal;
 pub mod policy;
+pub mod restrictions;
 pub mod snapshots;
 pub mod state_machine;

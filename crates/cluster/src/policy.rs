@@ -75,14 +75,14 @@ pub enum Reason {
     NotNewest,
     #[error("every node already runs the release")]
     Active,
-    #[error("each release is attempted only once, and plan {0} already exists for this one")]
+    #[error("each release is attempted only once, and this one has had plan {0}")]
     Planned(PlanId),
     #[error("plan {0} is active")]
     Live(PlanId),
     /// An operator has put rolls on hold. The value describes the hold.
     #[error("{0}")]
     Held(String),
-    /// A manual `roll` would be rejected too.
+    /// Any other reason that needs an operator, such as one that would reject a manual `roll` too.
     #[error("{detail}")]
     Refused { code: &'static str, detail: String },
     #[error("{0} is unhealthy, out of rotation or was changed externally")]

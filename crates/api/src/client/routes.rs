@@ -33,7 +33,9 @@ use crate::releases::{
     Activation, Artifact, ImportMetadata, Quarantine, ReleaseResponse, Releases, Roots,
     TrustRepository,
 };
-use crate::scopes::{Partitions, PutScopeRequest, ScopeResponse, Scopes, SelectNodes};
+use crate::scopes::{
+    EditScopeRequest, Partitions, PutScopeRequest, ScopeResponse, Scopes, SelectNodes,
+};
 use crate::snapshots::{ProposeSnapshot, Snapshots, StateSnapshotResponse};
 use crate::summary::Summary;
 use crate::tokens::{CreateJoinToken, CreateToken, TokenMade, TokenTtl, Tokens, Whoami};
@@ -228,6 +230,7 @@ routes! {
     scopes() -> Scopes = get("/scopes");
     scope(scope) -> ScopeResponse = get("/scopes/{scope}");
     put_scope(scope) -> WriteOutcome = put("/scopes/{scope}", body: PutScopeRequest);
+    edit_scope(scope) -> WriteOutcome = post("/scopes/{scope}/nodes", body: EditScopeRequest);
     remove_scope(scope) -> WriteOutcome = delete("/scopes/{scope}");
     approve_scope(scope) -> PlanWriteResponse = post("/scopes/{scope}/approvals", body: Approve);
     roll_back_scope(scope) -> PlanWriteResponse = post_empty("/scopes/{scope}/rollback");

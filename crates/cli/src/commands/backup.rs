@@ -9,15 +9,19 @@ use std::fs::File;
 use std::io::{self, IsTerminal as _, Read, Write as _};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_api::records::{Records, Restore};
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::records::{Records, Restore, Row};
 use aegis_updates_api::snapshots::{ProposeSnapshot, SnapshotStatus};
+use aegis_updates_cluster::advice::restored_policy::confirm_command;
+use aegis_updates_cluster::state_machine::managed_state::Backup;
 use aegis_updates_model::base::format;
 use aegis_updates_model::base::format::Versioned;
+use aegis_updates_model::base::version;
 use clap::Subcommand;
 use tempfile::NamedTempFile;
 
 use super::journal_export::{BackupHeader, verify_export};
-use super::{export_lines, journal, snapshot};
+use super::{export_lines, journal, lifts, snapshot};
 use crate::confirm;
 use crate::exit::{Exit, Failure, report_write_error};
 use crate::output::term;
@@ -115,6 +119,24 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
         epoch: backup.epoch,
         rows: without_plans.cloned().collect(),
     };
+    let to_stored = |row: &Row| (row.key.as_bytes().to_vec(), row.value.as_bytes().to_vec());
+    // If this build cannot read the rows, the daemon decides whether they are valid.
+    let contents = Backup::read(&Vec::from_iter(body.rows.iter().map(to_stored))).ok();
+    let cluster: Cluster = session.client.cluster().await?;
+    let keeps_attempts = cluster.version >= version::Cluster::SEVENTH;
+    let unconfirmed_policy = contents.as_ref().and_then(Backup::unconfirmed_policy);
+    if let Some(contents) = &contents {
+        let scopes = lifts::fetch_scopes(session).await?;
+        let scopes = Vec::from_iter(scopes.iter().map(lifts::stored));
+        lifts::warn(&contents.lifted(cluster.settings.as_ref(), scopes.iter()));
+    }
+    if unconfirmed_policy.is_some() && !keeps_attempts {
+        note!(
+            "warning: below cluster version 7, the restored window can roll a release that an \
+             operator had rejected. To prevent that, run `aegis-updates cluster hold --for 1d \
+             --reason restore` first"
+        );
+    }
     let taken_at = backup.at.unwrap_or_default();
     let question = format!(
         "Restore the state of cluster {} as of {taken_at}?",
@@ -125,6 +147,16 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     note!(
         "restored the tokens, scopes, settings, holds, labels, cache epochs and trusted release repository"
     );
+    if let Some(command) = unconfirmed_policy
+        .and_then(confirm_command)
+        .filter(|_| keeps_attempts)
+    {
+        note!(
+            "warning: automatic rolls wait, because this backup is too old to carry over the \
+             rejected releases. Run `aegis-updates release quarantine VERSION --reason REASON` for \
+             each release that must not be rolled, and then `{command}`. Manual rolls are unaffected"
+        );
+    }
     note!("to join the other hosts, create a token for each: `aegis-updates cluster join-token`");
     Ok(())
 }

@@ -13,6 +13,7 @@ use aegis_updates_api::cluster::{
     ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
 };
 use aegis_updates_api::tokens::CreateJoinToken;
+use aegis_updates_cluster::restrictions::lifted_from_settings;
 use aegis_updates_cluster::state_machine::commands as machine;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::version::Supported;
@@ -21,7 +22,7 @@ use clap::{Args, Subcommand};
 use super::backup::ArchiveVerb;
 use super::can_stop::can_stop;
 use super::hold::{self, HoldVerb};
-use super::{backup, removal};
+use super::{backup, lifts, removal};
 use crate::exit::{Exit, Failure};
 use crate::globals::DEFAULT_CONFIG;
 use crate::options::node_name;
@@ -302,12 +303,17 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
         snapshot_every: settings.snapshot_every,
         snapshot_approvals: settings.snapshot_approvals,
     };
+    let previous: Cluster = session.client.cluster().await?;
     let api::WriteOutcome { changed } = session.client.change_settings(&body).await?;
     output::print_for_programs(session.globals.output, &api::WriteOutcome { changed });
     let cluster: Cluster = session.client.cluster().await?;
     let Some(current) = cluster.settings else {
         return Ok(());
     };
+    // Each flag names the setting that it lowers, so there is nothing to confirm.
+    if let Some(previous) = previous.settings {
+        lifts::warn(&lifted_from_settings(&previous, &current));
+    }
     if !changed {
         note!("no change: the settings already have these values");
     }

@@ -142,6 +142,7 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
             note!("warning: no release is signed for cohort {cohort:?} yet");
         }
     }
+    super::lifts::confirm_policy(session, &body).await?;
     client.set_activation_policy(&body).await?;
     note!("{}", format_schedule(&body));
     if body.window.is_some() {

@@ -2,7 +2,6 @@
 //! with its own approvers and rollback setting.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api::plans::PlanResponse;
@@ -15,7 +14,7 @@ use aegis_updates_model::scopes::RollbackPreference;
 use clap::Subcommand;
 
 use super::roll::{self, RollArgs};
-use super::{approval, rollback};
+use super::{approval, rollback, scope_changes};
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::options::data_policy::RollbackDataArgs;
@@ -43,6 +42,10 @@ pub enum ScopeVerb {
     },
     /// Create or replace a scope
     ///
+    /// Replacing a scope removes the approvers and the rollback policy that you do not repeat. The
+    /// command names them, and asks in a terminal. To change only the nodes, use `scope add-node`
+    /// or `scope remove-node`.
+    ///
     /// To update only its nodes, run `aegis-updates roll VERSION --scope NAME`.
     Set {
         /// Name of the scope
@@ -59,6 +62,26 @@ pub enum ScopeVerb {
         /// Rollback policy for a failed or revoked release [default: set by each plan]
         #[arg(long, value_name = "POLICY")]
         rollback: Option<RollbackPreference>,
+    },
+    /// Add nodes to a scope, and keep its approvers and rollback policy
+    AddNode {
+        /// Name of the scope
+        name: NodeName,
+        /// Nodes to add
+        #[arg(required = true, value_delimiter = ',', value_name = "NODE")]
+        #[arg(value_parser = node_name::validated)]
+        nodes: Vec<NodeName>,
+    },
+    /// Remove nodes from a scope
+    ///
+    /// The scope's approvers and rollback policy still apply to its other nodes.
+    RemoveNode {
+        /// Name of the scope
+        name: NodeName,
+        /// Nodes to remove
+        #[arg(required = true, value_delimiter = ',', value_name = "NODE")]
+        #[arg(value_parser = node_name::validated)]
+        nodes: Vec<NodeName>,
     },
     /// Roll a release to a scope's nodes
     ///
@@ -135,28 +158,20 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult 
             approvers,
             rollback,
         } => {
-            let approvers: BTreeSet<String> = approvers.into_iter().collect();
             let body = PutScopeRequest {
                 nodes: nodes.into_iter().collect(),
-                approvers: approvers.clone(),
+                approvers: approvers.into_iter().collect(),
                 rollback,
             };
-            client.put_scope(&name, &body).await?;
-            note!("to update only these nodes, run `aegis-updates roll VERSION --scope {name}`");
-            if !approvers.is_empty() {
-                let names = approvers.into_iter().collect::<Vec<_>>().join(" and ");
-                note!(
-                    "updates of these nodes require approval from {names}; other approvals do not count"
-                );
-            }
-            if let Some(rollback) = rollback {
-                note!("{}", rollback.description());
-            }
+            scope_changes::set(session, &name, body).await?;
         }
-        ScopeVerb::Remove { name } => {
-            client.remove_scope(&name).await?;
-            note!("removed scope {name}; its nodes are unchanged");
+        ScopeVerb::AddNode { name, nodes } => {
+            scope_changes::add_nodes(session, &name, nodes.into_iter().collect()).await?;
         }
+        ScopeVerb::RemoveNode { name, nodes } => {
+            scope_changes::remove_nodes(session, &name, nodes.into_iter().collect()).await?;
+        }
+        ScopeVerb::Remove { name } => scope_changes::remove(session, &name).await?,
     }
     Ok(Exit::Reached)
 }

@@ -71,6 +71,7 @@ const EXAMPLES: &[&str] = &[
     "token create --role operator --id ci --ttl 90d > ci.token",
     "token revoke ci",
     "scope set eu --nodes db1,db2,db3",
+    "scope add-node eu db4",
     "policy discovery 1m",
     "policy sharing off",
     "policy set --window 'sat,sun 02:00-04:00'",

@@ -6,7 +6,7 @@ use aegis_updates_model::plans::strategy::Strategy;
 use crate::policy::Reason;
 use crate::state_machine::state::State;
 use crate::state_machine::validation::check_request;
-use crate::state_machine::{approvals, hold_gates};
+use crate::state_machine::{approvals, attempts, hold_gates};
 
 /// A condition that blocks the automatic roll of every release.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +42,7 @@ pub fn obstacles(state: &State) -> Vec<Obstacle> {
     let hold = hold_gates::hold(state).err();
     let refusal = check_request(state, None, None, &Strategy::default()).err();
     let reasons = [
+        attempts::unconfirmed_policy(state),
         hold.map(|blocked| Reason::Held(blocked.detail)),
         refusal.map(|refusal| Reason::Refused {
             code: refusal.code(),

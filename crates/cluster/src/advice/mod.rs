@@ -27,6 +27,7 @@ pub mod quorum;
 pub(crate) mod remedy;
 mod replaced_binaries;
 pub mod repository_expiry;
+pub mod restored_policy;
 pub mod restores;
 mod scopes;
 mod unreadable_data;

@@ -34,6 +34,7 @@ use super::messages::{
     describe_plan_purpose, describe_result, describe_schedule, describe_scope, describe_step,
     detail_suffix, gap_suffix, names, status_verb,
 };
+use crate::restrictions::Restriction;
 use crate::snapshots::Signed;
 
 /// The value of `SlotFreed::how` if an operator freed the slot, rather than the host's result.
@@ -194,6 +195,9 @@ say!("{node} is labelled {}", labels.join(", "))
     } about () => Some(describe_scope(scope, nodes, approvers, *rollback));
     ScopeDropped { scope: NodeName }
         about () => say!("scope {scope} was removed");
+    /// Follows the fact of the change that removed the restriction. From cluster version 7.
+    RestrictionLifted { restriction: Restriction }
+        about () => say!("a restriction was removed: {restriction}");
     VersionRaised { from: version::Cluster, to: version::Cluster }
         about () => say!("the cluster version was permanently raised to {to}");
     /// A CA rotation entered `phase`. `None` means that it is complete and no member trusts the old

@@ -50,6 +50,7 @@ impl Family {
             | Fact::SettingsChanged { .. }
             | Fact::RollsHeld { .. }
             | Fact::HoldReleased { .. }
+            | Fact::RestrictionLifted { .. }
             | Fact::ScopeKept { .. }
             | Fact::ScopeDropped { .. } => Self::ReleasePolicy,
             Fact::AdminReplacementScheduled { .. } | Fact::AdminReplaced { .. } => {

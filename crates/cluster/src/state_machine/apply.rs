@@ -33,6 +33,7 @@
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::{REASON_LENGTH_MAX, RUN_STEP_MAX};
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::progress::InvalidNodeTransition;
 
 use super::commands::access::replace_admin;
@@ -47,6 +48,7 @@ use super::transitions::pause_plan;
 use super::{idempotency, snapshots, wall_clock};
 use crate::journal::fact::Fact;
 use crate::journal::record::Record;
+use crate::restrictions::Restriction;
 
 /// The result of applying one entry, and the journal records that it produced.
 #[derive(Debug, Clone, PartialEq)]
@@ -63,6 +65,16 @@ pub struct Context<'a> {
     pub actor: &'a Principal,
     pub reason: Option<&'a str>,
     pub facts: Vec<Fact>,
+}
+
+impl Context<'_> {
+    /// Records each restriction that the command has removed (R27), from cluster version 7.
+    pub(crate) fn record_lifted(&mut self, state: &State, lifted: Vec<Restriction>) {
+        if state.head.version >= Cluster::SEVENTH {
+            let to_fact = |restriction| Fact::RestrictionLifted { restriction };
+            self.facts.extend(lifted.into_iter().map(to_fact));
+        }
+    }
 }
 
 /// Applies one submission, and returns its reply or refusal with the journal records.
@@ -201,9 +213,7 @@ fn enter_term(state: &mut State, position: Position) {
 /// check, an administrator who has just been replaced could use that delay to create a new token.
 fn check_token(state: &State, actor: &Principal, command: &Command) -> Result<(), Refusal> {
     // The approvers' signatures authorize a replacement, even after their tokens were revoked.
-    if matches!(command, Command::ReplaceAdmin(_))
-        && state.head.version >= aegis_updates_model::base::version::Cluster::SECOND
-    {
+    if matches!(command, Command::ReplaceAdmin(_)) && state.head.version >= Cluster::SECOND {
         return Ok(());
     }
     match actor {

@@ -1,5 +1,5 @@
 //! The operator-managed part of the cluster state: settings, plans, tokens, the trusted repository,
-//! quarantines, scopes, holds, labels and minimum cache epochs.
+//! quarantines, attempted releases, scopes, holds, labels and minimum cache epochs.
 //!
 //! A state snapshot is a digest of these rows that a majority signs. A cluster-state backup
 //! contains the rows, and a new cluster can import them. Host reports and clocks are not included.
@@ -12,11 +12,15 @@ use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::version;
 use aegis_updates_model::plans::hold::Hold;
 use aegis_updates_model::releases::distribution::Distribution;
+use aegis_updates_model::releases::repository::Repository;
+use aegis_updates_model::scopes::Scope;
 use serde::{Deserialize, Serialize};
 
-use super::persistence;
+use super::attempts::{self, Attempt};
 use super::state::{Cluster, State};
 use super::table::{Row, RowError, Stored, Table, decode, encode};
+use super::{commands, persistence};
+use crate::restrictions::{Restriction, lifted_from_scope, lifted_from_settings};
 
 /// The row kinds (key prefixes) of the operator-managed tables.
 const MANAGED_KINDS: [&str; 6] = [
@@ -44,6 +48,60 @@ struct Settings {
     labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     distribution: Distribution,
+    /// The releases that have had a plan. `None` below cluster version 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    attempts: Option<Vec<Attempt>>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_policy_unconfirmed: bool,
+}
+
+/// The decoded rows of a cluster-state backup.
+pub struct Backup {
+    settings: Settings,
+    tables: State,
+}
+
+impl Backup {
+    pub fn read(rows: &[Stored]) -> Result<Self, RowError> {
+        let is_settings = |(key, _): &&Stored| key == SETTINGS_KEY.as_bytes();
+        let settings = rows.iter().find(is_settings);
+        let (_, settings) = settings.ok_or(RowError::MissingSettings)?;
+        let table_rows = rows.iter().filter(|row| !is_settings(row));
+        Ok(Self {
+            settings: decode(SETTINGS_KEY, settings)?,
+            tables: persistence::restore(table_rows.cloned())?,
+        })
+    }
+
+    /// Returns the repository if its window could roll a rejected release after a restore, because
+    /// the backup lacks attempts.
+    pub fn unconfirmed_policy(&self) -> Option<&Repository> {
+        let lacks_attempts =
+            self.settings.attempts.is_none() || self.settings.is_policy_unconfirmed;
+        let repository = self.tables.repositories.get(&());
+        repository.filter(|it| lacks_attempts && it.window.is_some())
+    }
+
+    /// Returns the restrictions that a restore into a cluster with these settings and scopes
+    /// removes. The backup's settings replace the cluster's, but the cluster keeps its own scopes.
+    pub fn lifted<'a>(
+        &self,
+        settings: Option<&commands::Settings>,
+        scopes: impl Iterator<Item = &'a Scope>,
+    ) -> Vec<Restriction> {
+        let from_settings = settings
+            .zip(self.settings.cluster.as_ref())
+            .map(|(current, restored)| lifted_from_settings(current, &restored.settings));
+        let from_scopes = scopes.filter_map(|kept| {
+            let skipped = self.tables.scopes.get(&kept.name)?;
+            Some(lifted_from_scope(skipped, Some(kept)))
+        });
+        from_settings
+            .into_iter()
+            .chain(from_scopes)
+            .flatten()
+            .collect()
+    }
 }
 
 /// Returns the operator-managed state as encoded key-value rows.
@@ -56,6 +114,8 @@ pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
         next_plan: state.head.plans_created,
         cache_floor: state.head.cache_floor,
         distribution: state.head.distribution,
+        attempts: (state.head.version >= version::Cluster::SEVENTH).then(|| attempts::all(state)),
+        is_policy_unconfirmed: state.head.is_policy_unconfirmed,
     };
     // Members at cluster version 1 leave these out of the digest.
     if state.head.version >= version::Cluster::SECOND {
@@ -88,17 +148,24 @@ pub fn cluster_version<'a>(
     persistence::cluster_version(SETTINGS_KEY, settings).ok()
 }
 
-/// Imports the rows of another cluster's backup.
+/// Imports the rows of another cluster's backup, and returns the restrictions that this removed.
 ///
 /// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
 /// journal has the history of its plans.
-pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
-    let is_settings = |(key, _): &&Stored| key == SETTINGS_KEY.as_bytes();
-    let settings = rows.iter().find(is_settings);
-    let (_, settings) = settings.ok_or(RowError::MissingSettings)?;
-    let settings: Settings = decode(SETTINGS_KEY, settings)?;
-    let table_rows = rows.iter().filter(|row| !is_settings(row));
-    let backup_state = persistence::restore(table_rows.cloned())?;
+pub fn import(state: &mut State, rows: &[Stored]) -> Result<Vec<Restriction>, RowError> {
+    let backup = Backup::read(rows)?;
+    let current_settings = state.head.cluster.as_ref().map(|it| &it.settings);
+    let lifted = backup.lifted(current_settings, state.scopes.values());
+    let keeps_restrictions = state.head.version >= version::Cluster::SEVENTH;
+    if keeps_restrictions {
+        state.head.is_policy_unconfirmed = backup.unconfirmed_policy().is_some();
+        insert_missing(
+            &mut state.attempts,
+            backup.settings.attempts.iter().flatten(),
+        );
+    }
+    let settings = backup.settings;
+    let backup_state = backup.tables;
     if let (Some(current), Some(cluster)) = (&mut state.head.cluster, settings.cluster) {
         current.settings = cluster.settings;
     }
@@ -107,7 +174,13 @@ pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
     if state.head.version >= version::Cluster::THIRD && !settings.distribution.is_default() {
         state.head.distribution = settings.distribution;
     }
-    state.head.holds.extend(settings.holds);
+    for (holder, hold) in settings.holds {
+        let current = state.head.holds.get(&holder);
+        let would_shorten = current.is_some_and(|it| it.until_wall_ms > hold.until_wall_ms);
+        if !(keeps_restrictions && would_shorten) {
+            state.head.holds.insert(holder, hold);
+        }
+    }
     for (name, labels) in settings.labels {
         match state.node_mut(&name) {
             Ok(node) => node.labels.extend(labels),
@@ -124,7 +197,7 @@ pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
     insert_missing(&mut state.quarantine, backup_state.quarantine.values());
     insert_missing(&mut state.scopes, backup_state.scopes.values());
     insert_missing(&mut state.floors, backup_state.floors.values());
-    Ok(())
+    Ok(lifted)
 }
 
 /// Inserts the rows whose keys are not in the table yet.

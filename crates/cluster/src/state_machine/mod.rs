@@ -19,6 +19,7 @@
 
 pub mod apply;
 pub mod approvals;
+pub mod attempts;
 pub mod commands;
 pub(crate) mod data_checks;
 pub mod gates;

@@ -300,7 +300,7 @@ fn prune_history(state: &mut State) {
             .take(PLANS_KEPT)
             .map(|plan| plan.id),
     );
-    state.plans.retain(|plan| {
+    super::attempts::prune_plans(state, |plan| {
         let is_recent = |ended_ms| ended_ms >= cutoff_ms && recent.contains(&plan.id);
         newest.contains(&plan.id) || plan.ended_wall_ms.is_none_or(is_recent)
     });

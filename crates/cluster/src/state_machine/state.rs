@@ -27,6 +27,7 @@ use aegis_updates_model::scopes::Scope;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::attempts::Attempt;
 use super::commands::{Change, Settings};
 use super::refusal::Refusal;
 use super::removed_nodes::RemovedNode;
@@ -68,6 +69,7 @@ state! {
     scopes: Scope,
     floors: CacheFloor,
     uploads: UploadedRelease,
+    attempts: Attempt,
 }
 
 /// The part of the state that is not in a table. It is stored as one row.
@@ -150,6 +152,10 @@ pub struct ClusterMeta {
     /// The discovery and sharing policies. From cluster version 3.
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     pub distribution: Distribution,
+    /// Whether automatic rolls wait for `ScheduleRolls`, because the restored backup had a window
+    /// but no attempts. From cluster version 7.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_policy_unconfirmed: bool,
     /// The applied index at which this member migrated from stored format 1. It differs between
     /// members, and the leader's checkpoint clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -117,6 +117,7 @@ const fn is_fenced(fact: &Fact) -> bool {
             | Fact::TokenCreated { .. }
             | Fact::ScopeKept { .. }
             | Fact::ScopeDropped { .. }
+            | Fact::RestrictionLifted { .. }
             | Fact::PlanApproved { .. }
             | Fact::RollsScheduled { .. }
             | Fact::DiscoveryPolicyPublished { .. }

@@ -93,6 +93,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(failed_rollback_wait(state, view));
     waits.extend(failed_nodes::crash_waits(state, &waits));
     waits.extend(super::clock::wait(state, view));
+    waits.extend(super::restored_policy::wait(state));
     waits.extend(new_release_wait(state, view));
     waits.extend(settings_wait(state, view));
     waits.extend(reload_waits(state, view));

@@ -77,11 +77,13 @@ pub(super) fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait
 /// can still be rolled by version.
 fn was_rolled_back(state: &State, release: Digest) -> bool {
     let mut undone = state.plans.values().filter_map(|plan| plan.rolls_back);
-    undone.any(|plan| {
-        let undone = state
-            .plans
-            .get(&plan)
-            .and_then(|plan| plan.release.as_ref());
-        undone.is_some_and(|undone| undone.sha256 == release)
-    })
+    let past_attempt = state.attempts.get(&release);
+    past_attempt.is_some_and(|it| it.was_undone)
+        || undone.any(|plan| {
+            let undone = state
+                .plans
+                .get(&plan)
+                .and_then(|plan| plan.release.as_ref());
+            undone.is_some_and(|undone| undone.sha256 == release)
+        })
 }

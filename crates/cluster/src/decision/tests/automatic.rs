@@ -86,6 +86,23 @@ fn automatic_roll_starts_once_inside_window() {
 }
 
 #[test]
+fn unconfirmed_policy_blocks_the_roll_and_advises_the_whole_policy() {
+    let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
+    let repository = fixture.state.repositories.get_mut(&()).unwrap();
+    repository.cohorts.insert("early".to_owned());
+    assert!(starts_roll(&fixture));
+    fixture.state.head.is_policy_unconfirmed = true;
+    assert_eq!(obstacles(&fixture.state)[0].code(), "policy_unconfirmed");
+    assert!(!starts_roll(&fixture));
+    let waits = explain(&fixture.state, &fixture.view);
+    let wait = waits.iter().find(|it| it.code == "policy_unconfirmed");
+    assert_eq!(
+        wait.unwrap().help.last().unwrap().command,
+        "aegis-updates policy set --window 'daily 00:00-00:00' --cohort='early'"
+    );
+}
+
+#[test]
 fn passed_rehearsal_is_not_the_automatic_attempt() {
     for (version, rehearse_only, status, starts) in [
         (Cluster::SIXTH, true, Status::Cancelled, true),

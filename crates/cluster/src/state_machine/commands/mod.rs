@@ -19,7 +19,7 @@ use self::access::{advance_epoch, create_token, replace_admin, revoke_token, rot
 pub use self::cluster::form_cluster::Settings;
 pub use self::cluster::open_membership::Change;
 use self::cluster::{
-    advance_ca_rotation, change_settings, close_membership, drop_scope, form_cluster,
+    advance_ca_rotation, change_settings, close_membership, drop_scope, edit_scope, form_cluster,
     invalidate_cache, join_cluster, open_membership, open_term, put_scope, raise_version,
     record_handoff_failure, record_notified, recover_cluster, start_ca_rotation, tick,
     update_addresses,
@@ -187,6 +187,7 @@ commands! {
     release_hold::ReleaseHold,
     put_scope::PutScope as "KeepScope",
     drop_scope::DropScope,
+    edit_scope::EditScope,
     roll_newest::RollNewest,
     roll_back_revoked::RollBackRevoked as "LeaveRevoked",
     record_notified::RecordNotified as "KeepNotified",

@@ -33,6 +33,7 @@ mod reports;
 
 mod plan_validation;
 mod restart;
+mod restrictions;
 
 mod snapshot_approvals;
 mod snapshots;

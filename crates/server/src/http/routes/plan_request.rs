@@ -242,7 +242,7 @@ fn scope_nodes(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Pr
     nodes.retain(|name| state.nodes.contains_key(name));
     if nodes.is_empty() {
         let remedy = format!(
-            "every node of this scope was removed; run `aegis-updates scope set {scope} --nodes NODE` with its approvers and policy"
+            "every node of this scope was removed; run `aegis-updates scope add-node {scope} NODE` (below cluster version 7, `scope set` with its approvers and policy)"
         );
         return Err(Problem::from(Refusal::EmptyNodes).help(remedy));
     }

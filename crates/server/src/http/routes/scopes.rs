@@ -12,10 +12,10 @@ use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::StateRead;
 use aegis_updates_api::plans::{Approve, PlanWriteResponse};
 use aegis_updates_api::scopes::{
-    Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes, SelectNodes,
+    EditScopeRequest, Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes, SelectNodes,
 };
 use aegis_updates_cluster::journal::fact::Fact;
-use aegis_updates_cluster::state_machine::commands::{DropScope, RollBackPlan};
+use aegis_updates_cluster::state_machine::commands::{DropScope, EditScope, RollBackPlan};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::{commands, rollback_preference};
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
@@ -35,6 +35,7 @@ routes! {
     GET "/scopes" Viewer "List scopes with their nodes, versions and approvers" list, query(READ);
     GET "/scopes/{scope}" Viewer "Get a scope" show;
     PUT "/scopes/{scope}" Admin "Create or replace a scope" put;
+    POST "/scopes/{scope}/nodes" Admin "Add nodes to a scope or remove them" edit;
     DELETE "/scopes/{scope}" Admin "Remove a scope" remove;
     POST "/scopes/{scope}/approvals" Approver "Approve the scope's only pending update" approve;
     POST "/scopes/{scope}/rollback" Operator "Roll back the scope's latest update" rollback;
@@ -180,6 +181,20 @@ async fn put(call: Call, body: PutScopeRequest) -> Result<WriteOutcome, Problem>
         rollback,
     };
     Ok(call.submit(commands::PutScope { scope }).await?.into())
+}
+
+async fn edit(call: Call, body: EditScopeRequest) -> Result<WriteOutcome, Problem> {
+    let EditScopeRequest { add, remove } = body;
+    let name = node_name(call.param("scope"))?;
+    let state = call.read().await?.state;
+    let stored = state.scopes.get(&name);
+    if stored.is_some_and(|scope| (&scope.nodes | &add).is_subset(&remove)) {
+        let remedy = format!(
+            "a scope must keep a node; to delete it, run `aegis-updates scope remove {name}`"
+        );
+        return Err(Problem::from(Refusal::EmptyNodes).help(remedy));
+    }
+    Ok(call.submit(EditScope { name, add, remove }).await?.into())
 }
 
 async fn remove(call: Call) -> Result<WriteOutcome, Problem> {

@@ -11,6 +11,7 @@ use aegis_updates_model::plans::source;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
+use crate::restrictions::lifted_from_settings;
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
 use crate::state_machine::commands::{Apply, Class, Proposer, Settings};
@@ -101,6 +102,7 @@ impl Apply for ChangeSettings {
         if new_settings == *current {
             return Ok(Reply::Unchanged);
         }
+        let lifted = lifted_from_settings(current, &new_settings);
         cluster.settings = new_settings.clone();
         // Viewers read the journal. Members at cluster version 1 record the URL as it is.
         let release_source = new_settings.release_source.map(|source| {
@@ -118,6 +120,7 @@ impl Apply for ChangeSettings {
             snapshot_every: new_settings.snapshot_every,
             snapshot_approvals: new_settings.snapshot_approvals,
         });
+        context.record_lifted(state, lifted);
         Ok(Reply::Done)
     }
 }

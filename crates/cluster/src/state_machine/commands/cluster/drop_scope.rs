@@ -4,6 +4,7 @@ use aegis_updates_model::base::ids::NodeName;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
+use crate::restrictions::lifted_from_scope;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
@@ -25,10 +26,11 @@ impl Apply for DropScope {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let scope = self.name.clone();
-        if state.scopes.remove(&scope).is_none() {
+        let Some(stored) = state.scopes.remove(&scope) else {
             return Err(Refusal::UnknownScope { scope });
-        }
+        };
         context.facts.push(Fact::ScopeDropped { scope });
+        context.record_lifted(state, lifted_from_scope(&stored, None));
         Ok(Reply::Done)
     }
 }

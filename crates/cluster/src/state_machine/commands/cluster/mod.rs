@@ -4,6 +4,7 @@ pub(crate) mod advance_ca_rotation;
 pub(crate) mod change_settings;
 pub(crate) mod close_membership;
 pub(crate) mod drop_scope;
+pub mod edit_scope;
 pub mod form_cluster;
 pub(crate) mod invalidate_cache;
 pub(crate) mod join_cluster;

@@ -5,6 +5,7 @@ use aegis_updates_model::scopes::Scope;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
+use crate::restrictions::lifted_from_scope;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
@@ -66,6 +67,8 @@ impl Apply for PutScope {
         if state.scopes.get(name) == Some(&scope) {
             return Ok(Reply::Unchanged);
         }
+        let stored = state.scopes.get(name);
+        let lifted = stored.map(|stored| lifted_from_scope(stored, Some(&scope)));
         state.scopes.insert(scope);
         context.facts.push(Fact::ScopeKept {
             scope: name.clone(),
@@ -73,6 +76,7 @@ impl Apply for PutScope {
             approvers: approvers.clone(),
             rollback: *rollback,
         });
+        context.record_lifted(state, lifted.unwrap_or_default());
         Ok(Reply::Done)
     }
 }

@@ -6,7 +6,6 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::version::Cluster;
-use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::spec::{Kind, Release};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::version;
@@ -21,7 +20,7 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::stale_decision;
 use crate::state_machine::validation::{check_request, check_upgrade_path};
-use crate::state_machine::{approvals, hold_gates, no_return};
+use crate::state_machine::{approvals, attempts, hold_gates, no_return};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollNewest {
@@ -95,12 +94,7 @@ fn wait_ms(state: &State, repository: &Repository, release: &Release) -> u64 {
 }
 
 fn was_tried(state: &State, release: &Release) -> bool {
-    let has_release = |plan: &&Plan| {
-        let planned = plan.release.as_ref();
-        planned.is_some_and(|it| it.sha256 == release.sha256)
-    };
-    let mut plans = state.plans.values().filter(has_release);
-    plans.any(|plan| is_attempt(state, plan))
+    attempts::plan_of(state, &release.sha256).is_some()
 }
 
 /// Returns whether the release would change a node, and downgrade none.
@@ -157,20 +151,14 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     });
     // Add the reasons from the cluster state: a newer release, an earlier or active plan, an
     // operator's hold, or an invalid request.
-    let is_same_release =
-        |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
-    let existing_plan = state
-        .plans
-        .values()
-        .rev()
-        .find(|plan| is_same_release(plan.release.as_ref()) && is_attempt(state, plan));
     let request_check = check_request(state, Some(release), None, &strategy);
     let is_candidate = candidates(state, repository)
         .iter()
         .any(|it| it.sha256 == release.sha256);
     let state_reasons = [
         (!is_candidate).then_some(Reason::NotNewest),
-        existing_plan.map(|plan| Reason::Planned(plan.id)),
+        attempts::plan_of(state, &release.sha256).map(Reason::Planned),
+        attempts::unconfirmed_policy(state),
         state.active_plan().map(|plan| Reason::Live(plan.id)),
         hold_gates::hold(state)
             .err()
@@ -182,12 +170,6 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     ];
     reasons.extend(state_reasons.into_iter().flatten());
     reasons
-}
-
-/// A rehearsal that finds no fault ends as `Cancelled`, and leaves the release its automatic attempt.
-fn is_attempt(state: &State, plan: &Plan) -> bool {
-    let is_rehearsal = plan.data.as_ref().is_some_and(|it| it.rehearse_only);
-    !(is_rehearsal && plan.status == Status::Cancelled && state.head.version >= Cluster::SIXTH)
 }
 
 /// Returns the release that waits only for the update window or its earliest start time. Hosts

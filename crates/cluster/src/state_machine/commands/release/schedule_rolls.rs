@@ -9,6 +9,7 @@ use aegis_updates_model::plans::window::Window;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
+use crate::restrictions::{Restriction, lifted_from_policy};
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
@@ -43,7 +44,11 @@ impl Apply for ScheduleRolls {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         // There is at most one repository, so its key is `()`.
         let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
-        if repository.window == self.window && repository.cohorts == self.cohorts {
+        let current = Self {
+            window: repository.window.clone(),
+            cohorts: repository.cohorts.clone(),
+        };
+        if current == *self && !state.head.is_policy_unconfirmed {
             return Ok(Reply::Unchanged);
         }
         // The window must be long enough for an update with the default strategy.
@@ -59,6 +64,12 @@ impl Apply for ScheduleRolls {
             window: self.window.clone(),
             cohorts: self.cohorts.clone(),
         });
+        let mut lifted = lifted_from_policy(&current, self);
+        if state.head.is_policy_unconfirmed {
+            state.head.is_policy_unconfirmed = false;
+            lifted.push(Restriction::RestoredPolicyWait);
+        }
+        context.record_lifted(state, lifted);
         Ok(Reply::Done)
     }
 }

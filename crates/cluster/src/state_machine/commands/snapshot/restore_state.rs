@@ -1,5 +1,5 @@
 //! Restores a cluster-state backup into a new cluster: the settings, tokens, scopes, trusted
-//! repository and quarantined releases of the cluster that was lost.
+//! repository, and the quarantined and attempted releases of the cluster that was lost.
 //!
 //! The new cluster must not have plans, state snapshots or a trusted repository of its own.
 
@@ -43,7 +43,7 @@ impl Apply for RestoreState {
         let to_stored_row =
             |(key, value): &(String, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
         let rows: Vec<_> = self.rows.iter().map(to_stored_row).collect();
-        managed_state::import(state, &rows).map_err(|error| Refusal::NoRecords {
+        let lifted = managed_state::import(state, &rows).map_err(|error| Refusal::NoRecords {
             why: error.to_string(),
         })?;
         state.head.snapshot_epoch = self.epoch;
@@ -51,6 +51,7 @@ impl Apply for RestoreState {
             cluster: self.cluster.clone(),
             epoch: self.epoch,
         });
+        context.record_lifted(state, lifted);
         Ok(Reply::Done)
     }
 }

@@ -1,0 +1,28 @@
+//! Reports that automatic rolls wait after the restore of an older backup.
+
+use aegis_updates_model::releases::repository::Repository;
+
+use super::wait::{Wait, WaitKind};
+use crate::state_machine::attempts::{POLICY_UNCONFIRMED, unconfirmed_policy};
+use crate::state_machine::state::State;
+
+pub(super) fn wait(state: &State) -> Option<Wait> {
+    let detail = unconfirmed_policy(state)?.to_string();
+    let confirm = confirm_command(state.repositories.get(&())?)?;
+    let wait = Wait::new(WaitKind::Offer, POLICY_UNCONFIRMED, None, detail)
+        .help(
+            "first, for each release that must not be rolled",
+            "aegis-updates release quarantine VERSION --reason REASON",
+        )
+        .help("to resume automatic rolls", confirm);
+    Some(wait)
+}
+
+/// Returns the command that repeats the repository's policy, or `None` if it has no window.
+pub fn confirm_command(repository: &Repository) -> Option<String> {
+    let window = repository.window.as_ref()?;
+    let command = format!("aegis-updates policy set --window '{window}'");
+    Some(repository.cohorts.iter().fold(command, |command, cohort| {
+        format!("{command} --cohort='{}'", cohort.replace('\'', r"'\''"))
+    }))
+}
