@@ -23,9 +23,8 @@ use tokio::time::{Instant, sleep};
 
 use super::plan_flow::execute_when_approved;
 use super::plan_prompt::with_warnings;
-use super::rollback_prompt::Prompt;
+use super::rollback_prompt::{Prompt, ask};
 use super::{findings, watch};
-use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::RollbackDataArgs;
 use crate::output::term::note;
@@ -86,11 +85,13 @@ pub(crate) async fn rollback(
             }
             let nodes = nodes_to_roll_back(&plan);
             let question = plan_question(id, plan.version.as_deref(), &nodes);
-            let question = with_downtime_warning(question, plan.strategy.hard_fork, &nodes);
+            let mut warnings = quarantine_warnings(session, &plan, &nodes).await;
+            warnings.extend(downtime_warning(plan.strategy.hard_fork, &nodes));
             let prompt = Prompt {
                 summary: &summary,
                 update: Some(&plan),
                 nodes: &nodes,
+                warnings: &warnings,
                 question: &question,
             };
             if let Some(exit) = prompt.confirm(session, &mut request).await? {
@@ -106,7 +107,7 @@ pub(crate) async fn rollback(
         // Skip the prompt: the server rejects the request and gives the reason.
         (Some(update), _) if update.past_no_return => update.plan.to_string(),
         (Some(update), _) => {
-            let question = way_back(&summary, update);
+            let question = update_question(&summary, update);
             // A rollback already exists. Follow it if it is still running, and otherwise stop here.
             if let Some(rollback_plan) = summary.rollback_plan() {
                 note!("{question}");
@@ -120,22 +121,18 @@ pub(crate) async fn rollback(
                 let exit = watch::watch(session, &id, PlanStatus::RolledBack).await?;
                 return findings::review(session, &id, exit, PlanStatus::RolledBack).await;
             }
-            // `--yes` skips the prompt, but a script's log should still show why it may hang.
-            if let Some(warning) =
-                unreachable_host_warning(&summary, update).filter(|_| session.globals.yes)
-            {
-                note!("warning: {warning}");
-            }
             let id = update.plan.to_string();
             let response: Option<PlanResponse> = session.client.plan(&id).await.ok();
             let plan = response.as_ref().map(|it| &it.plan);
             let hard_fork = plan.is_some_and(|it| it.strategy.hard_fork);
             let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
-            let question = with_downtime_warning(question, hard_fork, &nodes);
+            let mut warnings = Vec::from_iter(downtime_warning(hard_fork, &nodes));
+            warnings.extend(update_warnings(&summary, update));
             let prompt = Prompt {
                 summary: &summary,
                 update: plan,
                 nodes: &nodes,
+                warnings: &warnings,
                 question: &question,
             };
             if let Some(exit) = prompt.confirm(session, &mut request).await? {
@@ -181,13 +178,26 @@ fn plan_question(id: &str, version: Option<&str>, nodes: &[&str]) -> String {
 }
 
 /// The rollback of a hard fork is also a hard fork.
-fn with_downtime_warning(question: String, hard_fork: bool, nodes: &[&str]) -> String {
-    if !hard_fork || nodes.is_empty() {
-        return question;
-    }
-    let nodes = format_names(nodes);
-    let warning = format!("rolling back a hard fork stops {nodes} at once, which causes downtime");
-    with_warnings(question, &[warning])
+fn downtime_warning(hard_fork: bool, nodes: &[&str]) -> Option<String> {
+    (hard_fork && !nodes.is_empty()).then(|| {
+        let nodes = format_names(nodes);
+        format!("rolling back a hard fork stops {nodes} at once, which causes downtime")
+    })
+}
+
+/// Warns of each revoked or otherwise quarantined release to which `nodes` would return. An error
+/// must not prevent a rollback.
+async fn quarantine_warnings(session: &Session, plan: &Plan, nodes: &[&str]) -> Vec<String> {
+    let selected = plan.nodes.iter();
+    let selected = selected.filter(|it| nodes.contains(&it.node.as_str()));
+    let targets = selected.filter_map(|it| it.rollback_target.as_ref());
+    let targets = Vec::from_iter(targets.map(|binary| binary.digest));
+    let quarantine = session.client.quarantined_releases().await;
+    let releases = quarantine.map(|it| it.releases).unwrap_or_default();
+    let restored = releases.iter().filter(|it| targets.contains(&it.sha256));
+    restored
+        .map(|it| format!("{}: {}", it.version, it.why))
+        .collect()
 }
 
 /// Runs `rollback --restore`. An update that is still active is cancelled first.
@@ -201,6 +211,8 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
     let Restorable { backups } = session.client.restorable_backups(&id).await?;
     let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     let nodes: Vec<&str> = backups.keys().map(NodeName::as_str).collect();
+    let mut cautions = quarantine_warnings(session, &plan, &nodes).await;
+    cautions.extend(downtime_warning(plan.strategy.hard_fork, &nodes));
     let (version, started_at) = (
         plan.version.unwrap_or_default(),
         plan.executed_at.unwrap_or_default(),
@@ -209,17 +221,16 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
         "Roll back {version} on {} and restore the database backups taken for {id}?",
         format_names(&nodes)
     );
-    let question = with_downtime_warning(question, plan.strategy.hard_fork, &nodes);
-    let mut cautions = vec![format!(
+    cautions.push(format!(
         "all writes to these nodes since the backups will be lost; {id} started at {started_at}"
-    )];
+    ));
     let is_active = plan.ended_at.is_none();
     if is_active {
         cautions.push(format!(
             "{id} will be cancelled first; any node that it updates until then will also be restored"
         ));
     }
-    confirm::yes_no(session, &with_warnings(question, &cautions))?;
+    ask(session, &question, &cautions)?;
     if is_active {
         // Cancel the update and wait until it has ended.
         let cancelled: PlanWriteResponse = session.client.cancel_plan(&id).await?;
@@ -350,6 +361,15 @@ async fn remaining_nodes(session: &Session, id: &str) -> (Vec<String>, Vec<Strin
 ///
 /// The function's name is part of the released library API.
 pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
+    let question = update_question(summary, update);
+    if summary.rollback_plan().is_some() || update.back.is_empty() {
+        return question;
+    }
+    with_warnings(question, &update_warnings(summary, update))
+}
+
+/// Returns `way_back` without its warnings.
+fn update_question(summary: &Summary, update: &NewestUpdate) -> String {
     let (to, from) = (&update.to, &update.from);
     let running_plan = summary.progress.map(|progress| progress.plan);
     match summary.rollback_plan() {
@@ -368,6 +388,19 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     }
     let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
     let (nodes, duration) = (format_names(&nodes), format_duration(update.back_takes_ms));
+    let duration = if unreachable_host_warning(summary, update).is_some() {
+        "it may have to wait".to_owned()
+    } else {
+        format!("takes about {duration}")
+    };
+    format!("Roll back {nodes} from {to} to {from} ({duration})?")
+}
+
+fn update_warnings(summary: &Summary, update: &NewestUpdate) -> Vec<String> {
+    let (to, from) = (&update.to, &update.from);
+    if update.back.is_empty() {
+        return Vec::from_iter(unreachable_host_warning(summary, update));
+    }
     // Warn only about problems on individual nodes. The rollback itself is the remedy for
     // cluster-wide ones.
     let is_about_node = |wait: &Wait| {
@@ -400,21 +433,14 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         .iter()
         .filter(|node| node.version.as_ref() == Some(to) && !update.back.contains(&node.node));
     let unaffected: Vec<&str> = unaffected.map(|node| node.node.as_str()).collect();
-    if !unaffected.is_empty() && !nodes.is_empty() {
+    if !unaffected.is_empty() {
         let unaffected = format_names(&unaffected);
         cautions.push(format!(
             "{unaffected} will stay on {to}, because this update did not install it there"
         ));
     }
-    let delay = unreachable_host_warning(summary, update);
-    let duration = if delay.is_some() {
-        "it may have to wait".to_owned()
-    } else {
-        format!("takes about {duration}")
-    };
-    cautions.extend(delay);
-    let question = format!("Roll back {nodes} from {to} to {from} ({duration})?");
-    with_warnings(question, &cautions)
+    cautions.extend(unreachable_host_warning(summary, update));
+    cautions
 }
 
 /// Explains why an unreachable host would stall the rollback, and how to proceed without it.
@@ -457,12 +483,8 @@ mod tests {
             question,
             "Roll back plan p-9 (the update to 0.3.0) on a, b?"
         );
-        let prompt = with_downtime_warning(question.clone(), true, &nodes);
-        assert!(prompt.contains("stops a, b at once") && prompt.contains("downtime"));
-        assert!(prompt.ends_with(&question));
-        assert_eq!(
-            with_downtime_warning(question.clone(), false, &nodes),
-            question
-        );
+        let warning = downtime_warning(true, &nodes).unwrap();
+        assert!(warning.contains("stops a, b at once") && warning.contains("downtime"));
+        assert_eq!(downtime_warning(false, &nodes), None);
     }
 }

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use super::findings;
 use super::forecast::{command_without, describe_clients, typed_arguments, warn_of_consent};
 use super::obstacles::StagingObstacle;
+use super::plan_prompt::with_warnings;
 use crate::confirm;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{self, note};
@@ -35,6 +36,7 @@ pub(super) struct Prompt<'a> {
     pub update: Option<&'a Plan>,
     /// The nodes that the rollback may change.
     pub nodes: &'a [&'a str],
+    pub warnings: &'a [String],
     pub question: &'a str,
 }
 
@@ -76,7 +78,7 @@ impl Prompt<'_> {
         if is_broad && is_current && covered.len() > 1 {
             note!("To accept it only on some of them, add `--accept-loss-on NODE`");
         }
-        confirm::yes_no(session, self.question)?;
+        ask(session, self.question, self.warnings)?;
         Ok(None)
     }
 
@@ -144,6 +146,16 @@ impl Prompt<'_> {
             note!("{line}");
         }
     }
+}
+
+/// Asks the question below its warnings. `--yes` skips only the question.
+pub(super) fn ask(session: &Session, question: &str, warnings: &[String]) -> Result<(), Failure> {
+    if session.globals.yes {
+        for warning in warnings {
+            note!("warning: {warning}");
+        }
+    }
+    confirm::yes_no(session, &with_warnings(question.to_owned(), warnings))
 }
 
 /// Whether the request's `accept_loss` applies to this node.
