@@ -7,11 +7,13 @@ use aegis_updates_cluster::journal::messages::{detail_suffix, status_verb};
 use aegis_updates_cluster::journal::record::{Record, actor_name};
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::address::redact_urls;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::spec::Kind;
+use aegis_updates_model::releases::quarantine::Quarantine;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -60,6 +62,9 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
         }
         Fact::QuorumLost { .. } => ("quorum_lost", "aegis-updates status"),
         Fact::BuildersDisagree { .. } => ("builders_disagree", "aegis-updates status"),
+        Fact::Quarantined { sha256, .. } if !nodes_on_revoked(state, sha256).is_empty() => {
+            ("release_revoked", "aegis-updates status")
+        }
         Fact::DataLost { .. } => ("data_lost", "aegis-updates status"),
         Fact::Alarm { .. } => ("alarm", "aegis-updates journal list"),
         _ => return None,
@@ -81,6 +86,17 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
                 status_verb(from, to),
                 detail_suffix(detail)
             )
+        }
+        (
+            Fact::Quarantined {
+                version,
+                sha256,
+                why,
+            },
+            _,
+        ) => {
+            let nodes = format_names(&nodes_on_revoked(state, sha256));
+            format!("release {version} is on {nodes}, and {why}")
         }
         (other, Some(plan)) => format!("{} ({}): {}", subject(plan), plan.id, other.sentence()?),
         (other, None) => other.sentence()?,
@@ -105,6 +121,19 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
         cost,
         help,
     })
+}
+
+/// Returns the nodes that run this binary or would start it, if its release is revoked.
+fn nodes_on_revoked<'a>(state: &'a State, sha256: &Digest) -> Vec<&'a str> {
+    let entry = state.quarantine.get(sha256);
+    if !entry.is_some_and(Quarantine::is_revoked) {
+        return Vec::new();
+    }
+    let nodes = state
+        .nodes
+        .values()
+        .filter(|node| [node.database.digest, node.database.installed].contains(&Some(*sha256)));
+    nodes.map(|node| node.name.as_str()).collect()
 }
 
 fn subject(plan: &Plan) -> String {
