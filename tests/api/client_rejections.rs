@@ -47,6 +47,7 @@ pub use crate::rollback::{
 pub use crate::safety_checks::{
     epoch_fenced, gate_needed, preview_outdated, way_back_needed, window_too_short,
 };
+pub use crate::signed_restrictions::breaking_change;
 pub use crate::state_snapshots::{
     no_admin, no_records, not_exported, not_new, old_epoch, snapshot_approvals_out_of_range,
     snapshot_voters_unreachable, too_few_signatures, too_many_snapshots, unknown_snapshot,

@@ -36,6 +36,7 @@ mod safety_checks;
 mod sample_commands;
 mod scopes;
 mod screenshots;
+mod signed_restrictions;
 mod state_snapshots;
 mod test_peer;
 mod watchers;
@@ -100,6 +101,7 @@ refusals! {
         UrlNotAllowed 422 url_not_allowed,
         Downgrade 422 downgrade,
         TooFar 422 too_far,
+        BreakingChange 422 breaking_change,
         NodeBusy 422 node_busy,
         QuorumUnsafe 422 quorum_unsafe,
         WindowTooShort 422 window_too_short,

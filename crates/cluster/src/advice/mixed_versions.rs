@@ -21,10 +21,10 @@ use super::wait_reasons::{Help, rollback_failed};
 use crate::state_machine::commands::plan::roll_back_plan::{
     failed_rollback_target, newest_update, unfinished_targets,
 };
-use crate::state_machine::no_return;
 use crate::state_machine::quarantine::distinguishing_digest;
 use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
+use crate::state_machine::{breaking_changes, no_return};
 
 /// The most remedies to suggest. A longer list does not help during an incident.
 const REMEDIES_MAX: usize = 2;
@@ -250,7 +250,24 @@ fn roll_forward_remedy(
     if builds.any(|it| it.has_version(version) && it.sha256 != release.sha256) {
         help.command += &format!(" --sha256 {}", release.sha256);
     }
+    // A new roll does not inherit the earlier plan's `--back-up-data`.
+    let requested = Release {
+        back_up_data: false,
+        ..release.clone()
+    };
+    add_breaking_flags(state, &requested, &mut help);
     (rank, version.to_string(), help)
+}
+
+/// Completes a suggested roll of `release` that crosses a breaking change.
+pub(super) fn add_breaking_flags(state: &State, release: &Release, help: &mut Help) {
+    let Some(flags) = breaking_changes::missing_flags(state, release) else {
+        return;
+    };
+    help.command += &format!(" {flags}");
+    if flags.hard_fork {
+        help.when += ", with downtime";
+    }
 }
 
 /// Returns the releases of earlier plans that some node runs. `roll VERSION` can find these without

@@ -20,6 +20,7 @@
 pub mod apply;
 pub mod approvals;
 pub mod attempts;
+pub mod breaking_changes;
 pub mod commands;
 pub(crate) mod data_checks;
 pub mod gates;

@@ -15,6 +15,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
 use aegis_updates_model::base::version;
 use aegis_updates_model::plans::gates::{BlockedGate, Gate};
+use aegis_updates_model::releases::breaking_changes::{BreakingChange, MissingFlags};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -115,6 +116,9 @@ refusals! {
     #[error("{asked} requires {from} or newer, but {node} is running {running}")]
     TooFar { node: NodeName, running: String, asked: String, from: String } = "too_far", Unprocessable, Client,
         "run `aegis-updates roll {from}` first";
+    #[error("rolling {node} from {} to {asked} crosses a breaking change: {}", .running.as_deref().unwrap_or("an unknown version"), format_list(.changes))]
+    BreakingChange { node: NodeName, running: Option<String>, asked: String, changes: Vec<BreakingChange>, flags: MissingFlags } = "breaking_change", Unprocessable, Client,
+        "add {flags} to `aegis-updates roll {asked}`";
     #[error("node {node} is part of active plan {plan}")]
     NodeBusy { node: NodeName, plan: PlanId } = "node_busy", Unprocessable, Client,
         "wait for the plan to end, or run `aegis-updates plan cancel {plan}`";

@@ -17,9 +17,9 @@ use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::version;
 use aegis_updates_model::plans::window::Window;
 
-use super::quarantine;
 use super::refusal::Refusal;
 use super::state::State;
+use super::{breaking_changes, quarantine};
 
 /// Checks the release, the selected nodes (`None` for all) and the strategy of a plan.
 pub fn check_request(
@@ -83,6 +83,11 @@ pub fn check_request(
                 detail,
             });
         }
+    }
+    if let (Some(release), Some(repository)) = (release, state.repositories.get(&()))
+        && state.head.version >= Cluster::SEVENTH
+    {
+        breaking_changes::check(state, repository, release, nodes, strategy)?;
     }
     check_window(strategy)?;
     check_budget(state, strategy)

@@ -8,6 +8,7 @@
 //! Each host verifies the repository's signatures itself, in the `host-release` crate's `trust` module.
 
 pub mod attestation_policy;
+pub mod breaking_changes;
 pub mod builders;
 pub mod certificate;
 pub mod distribution;

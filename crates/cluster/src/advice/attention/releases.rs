@@ -70,7 +70,12 @@ pub(super) fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait
         && !was_rolled_back(state, newest.sha256);
     let blockers = automatic::blockers(state, view);
     let window = repository.window.as_ref();
-    is_new.then(|| wait_reasons::release_available(&newest.version, window, &blockers))
+    let mut wait =
+        is_new.then(|| wait_reasons::release_available(&newest.version, window, &blockers))?;
+    for help in &mut wait.help {
+        mixed_versions::add_breaking_flags(state, newest, help);
+    }
+    Some(wait)
 }
 
 /// Returns whether a rollback plan undid this release. Such a release is not advertised again, but

@@ -28,7 +28,7 @@ use crate::state_machine::commands::{Command, QuarantineRelease, UpdateMetadata}
 
 /// Returns an idle cluster on 1.1.0 whose repository offers 1.2.0. Without a `window`, automatic
 /// plans are disabled. `daily 00:00-00:00` is always open.
-fn idle_cluster(window: Option<&str>) -> Fixture {
+pub(super) fn idle_cluster(window: Option<&str>) -> Fixture {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().status = Status::Completed;
     fixture.state.head.clock.wall_ms = NOW;
@@ -62,7 +62,7 @@ fn idle_cluster(window: Option<&str>) -> Fixture {
     fixture
 }
 
-fn starts_roll(fixture: &Fixture) -> bool {
+pub(super) fn starts_roll(fixture: &Fixture) -> bool {
     matches!(fixture.decide().proposal, Some(Command::RollNewest(_)))
 }
 

@@ -31,3 +31,4 @@ mod window;
 mod ca_rotation;
 
 mod automatic;
+mod breaking_changes;

@@ -7,7 +7,8 @@ use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_cluster::state_machine::{approvals, no_return};
+use aegis_updates_cluster::state_machine::validation::check_request;
+use aegis_updates_cluster::state_machine::{approvals, breaking_changes, no_return};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::{HARD_FORK_UNREACHABLE_AFTER, NODES_MAX};
@@ -111,10 +112,35 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     if let Some(release) = &mut spec.release {
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
     }
+    check_breaking_changes(&state, metadata.as_ref(), &spec)?;
     Ok(ValidatedPlan {
         spec,
         metadata,
         selected_by,
+    })
+}
+
+/// Applies the rule for breaking changes where the state machine cannot: below cluster version 7,
+/// and to `newer` metadata that is not stored yet.
+fn check_breaking_changes(
+    state: &State,
+    newer: Option<&Metadata>,
+    spec: &Spec,
+) -> Result<(), Refusal> {
+    let (Some(release), Some(stored)) = (&spec.release, state.repositories.get(&())) else {
+        return Ok(());
+    };
+    let mut repository = stored.clone();
+    if let Some(newer) = newer {
+        repository.metadata = newer.clone();
+    }
+    let (nodes, strategy) = (spec.nodes.as_ref(), spec.strategy.clone().normalized());
+    breaking_changes::check(state, &repository, release, nodes, &strategy).map_err(|refusal| {
+        // Do not advise downtime for a roll that would be rejected anyway.
+        match check_request(state, Some(release), nodes, &strategy) {
+            Ok(()) | Err(Refusal::BreakingChange { .. }) => refusal,
+            Err(other) => other,
+        }
     })
 }
 

@@ -20,7 +20,7 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::stale_decision;
 use crate::state_machine::validation::{check_request, check_upgrade_path};
-use crate::state_machine::{approvals, attempts, hold_gates, no_return};
+use crate::state_machine::{approvals, attempts, breaking_changes, hold_gates, no_return};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollNewest {
@@ -35,7 +35,13 @@ impl Apply for RollNewest {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let due = due(state).filter(|release| release.sha256 == self.sha256);
+        // Below cluster version 7, an older leader may propose a roll across a breaking change.
+        let is_ignored = |reason: &Reason| {
+            state.head.version < Cluster::SEVENTH && reason.code() == "breaking_change"
+        };
+        let due = blockers(state)
+            .filter(|(release, it)| release.sha256 == self.sha256 && it.iter().all(is_ignored))
+            .map(|(release, _)| release.clone());
         let release = due.ok_or_else(|| stale_decision("no release is due".to_owned()))?;
         // There is at most one repository, so its key is `()`.
         let repository = state.repositories.get(&());
@@ -151,7 +157,8 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     });
     // Add the reasons from the cluster state: a newer release, an earlier or active plan, an
     // operator's hold, or an invalid request.
-    let request_check = check_request(state, Some(release), None, &strategy);
+    let request_check = check_request(state, Some(release), None, &strategy)
+        .and_then(|()| breaking_changes::check_automatic(state, repository, release));
     let is_candidate = candidates(state, repository)
         .iter()
         .any(|it| it.sha256 == release.sha256);
