@@ -6,6 +6,7 @@
 //! `YEAR` is the validity period of new metadata.
 
 use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_model::releases::breaking_changes::{Kind, declared};
 use aegis_updates_model::releases::manifest::Manifest;
 use aegis_updates_model::releases::repository::Repository;
 use semver::Version;
@@ -261,4 +262,57 @@ async fn only_an_irreversible_release_may_skip_another() {
             from
         );
     }
+}
+
+/// A revoked release still counts, because its fix contains the same change.
+#[tokio::test]
+async fn breaking_change_stays_declared() {
+    let fixture = RepositoryFixture::new().await;
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let keys = [fixture.key_path("repository")];
+    for (version, hard_fork) in [("1.1.0", true), ("1.2.0", false)] {
+        let manifest = Manifest {
+            hard_fork,
+            back_up_data: !hard_fork,
+            ..manifest(version)
+        };
+        fixture.sign("repository", &manifest).await;
+        let removed = editor.remove(&manifest.version, &keys, YEAR).await;
+        let error = removed.unwrap_err().to_string();
+        assert!(error.contains("must stay listed"), "{error}");
+    }
+    let fork = Version::new(1, 1, 0);
+    editor.revoke(&fork, "crash", &keys, YEAR).await.unwrap();
+    let stored = fixture.stored_repository().await;
+    let changes = declared(&stored.metadata, &stored.product);
+    let changes = Vec::from_iter(changes.iter().map(|it| (it.version.minor, it.kind)));
+    assert_eq!(changes, [(1, Kind::HardFork), (2, Kind::DataFormat)]);
+}
+
+#[tokio::test]
+async fn successor_must_lead_to_a_usable_release() {
+    let fixture = RepositoryFixture::new().await;
+    for version in ["1.1.0", "1.2.0", "1.3.0"] {
+        fixture.sign("repository", &manifest(version)).await;
+    }
+    let editor = LocalRepository::new(fixture.path("repository"));
+    let keys = [fixture.key_path("repository")];
+    let supersede = async |minor, by| {
+        let (version, by) = (Version::new(1, minor, 0), Version::new(1, by, 0));
+        let result = editor.supersede(&version, &by, &keys, YEAR).await;
+        result.map_err(|error| error.to_string())
+    };
+    supersede(1, 2).await.unwrap();
+    supersede(2, 3).await.unwrap();
+    for by in [1, 2] {
+        let error = supersede(3, by).await.unwrap_err();
+        assert!(error.contains("superseded by 1.3.0"), "{error}");
+    }
+    let newest = Version::new(1, 3, 0);
+    editor.revoke(&newest, "crash", &keys, YEAR).await.unwrap();
+    for by in [1, 3] {
+        let error = supersede(0, by).await.unwrap_err();
+        assert!(error.contains("is revoked"), "{error}");
+    }
+    supersede(2, 0).await.unwrap();
 }

@@ -6,7 +6,7 @@
 //! keys of each role (root, targets, snapshot and timestamp). A target is a signed release file,
 //! and its custom metadata holds the release's manifest.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::num::NonZeroU64;
@@ -198,11 +198,11 @@ impl LocalRepository {
         let (repository, _) = self.load().await?;
         let targets = self.targets_of(&repository, version)?;
         let existing = ExistingRelease::all(&repository);
-        let mut manifests = existing.iter().map(|release| &release.manifest);
-        // Clusters learn of both only from the release's own entry.
-        if manifests.any(|it| it.version == *version && (it.irreversible || it.revoked.is_some())) {
+        let manifests = existing.iter().map(|release| &release.manifest);
+        let mut manifests = manifests.filter(|manifest| manifest.version == *version);
+        if let Some(restriction) = manifests.find_map(describe_restriction) {
             bail!(
-                "{version} is irreversible or revoked, and must stay listed so that older clusters learn of that"
+                "{version} {restriction}, and must stay listed so that older clusters learn of that"
             );
         }
         self.edit(keys, validity, |editor| {
@@ -236,6 +236,7 @@ impl LocalRepository {
         if version == replacement {
             bail!("{version} cannot supersede itself");
         }
+        check_replacement(&ExistingRelease::all(&repository), version, replacement)?;
         let replacement = replacement.to_string();
         self.set_manifest_field(version, "superseded_by", &replacement, keys, validity)
             .await
@@ -367,6 +368,53 @@ impl LocalRepository {
         })?;
         signed.write(self.metadata_dir()).await.map_err(tuf_error)
     }
+}
+
+/// Describes what clusters learn only from this release's own entry.
+fn describe_restriction(manifest: &Manifest) -> Option<&'static str> {
+    let restrictions = [
+        manifest.revoked.is_some().then_some("is revoked"),
+        manifest.irreversible.then_some("is irreversible"),
+        manifest.hard_fork.then_some("is a hard fork"),
+        manifest.back_up_data.then_some("changes the data format"),
+    ];
+    restrictions.into_iter().flatten().next()
+}
+
+/// Follows the successors of `replacement`, and fails if one is `version` or is revoked. Clusters
+/// could then roll none of these releases.
+fn check_replacement(
+    existing: &[ExistingRelease],
+    version: &Version,
+    replacement: &Version,
+) -> anyhow::Result<()> {
+    let (mut pending, mut seen) = (vec![replacement], BTreeSet::new());
+    while let Some(next) = pending.pop() {
+        if next == version {
+            bail!(
+                "{replacement} cannot supersede {version}, because it is itself superseded by {version}; choose another release for --by"
+            );
+        }
+        // An already published repository may contain a cycle.
+        if !seen.insert(next) {
+            continue;
+        }
+        let manifests = existing.iter().map(|release| &release.manifest);
+        for manifest in manifests.filter(|manifest| manifest.version == *next) {
+            if manifest.revoked.is_some() {
+                let why = if next == replacement {
+                    "it is revoked".to_owned()
+                } else {
+                    format!("it is itself superseded by {next}, which is revoked")
+                };
+                bail!(
+                    "{replacement} cannot supersede {version}, because {why}; choose another release for --by"
+                );
+            }
+            pending.extend(&manifest.superseded_by);
+        }
+    }
+    Ok(())
 }
 
 /// Selects the newest file of each role, and every root. A client that trusts an old root needs the
