@@ -179,6 +179,29 @@ async fn check_scope_rollback_policies(cluster: &Cluster, repository: &SignedRep
     scope_states(json!([on_previous, on_previous])).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a slow scenario: cargo xtask test --real"]
+async fn unattended_rollback_warns_of_a_revoked_target() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let repository = SignedRepository::new(&cluster, "releases").await;
+    repository.sign("1.1.0").await;
+    repository.sign("1.2.0").await;
+    trust_releases(&cluster, &repository).await;
+    for version in ["1.1.0", "1.2.0"] {
+        let (succeeded, output) = roll(&cluster, "n1", &[version]).await;
+        assert!(succeeded, "{output}");
+    }
+    repository.revoke("1.1.0").await;
+    let is_known = async || summary(&cluster).await["newest_update"]["back_to_revoked"].is_string();
+    wait_until(WAIT_TIMEOUT, "the revocation is known", is_known).await;
+    let output = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
+    let warning = "warning: 1.1.0: its publisher has revoked it: it loses writes";
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(stderr.contains(warning), "{stderr}");
+}
+
 /// Hosts fetch a release in advance, because the update window may be short and the origin slow.
 #[tokio::test(flavor = "multi_thread")]
 async fn release_is_prefetched_before_its_activation_time() {
