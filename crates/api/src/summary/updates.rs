@@ -50,10 +50,8 @@ pub(super) fn update_to_report(state: &State) -> Option<&Plan> {
         unfinished_targets(state, update).is_empty() && targets_unchecked(state, update).is_empty()
     };
     let later_plans = state
-        .plans
-        .values()
-        .rev()
-        .take_while(|it| it.id > newest.id);
+        .plans_newest_first()
+        .take_while(|it| it.id != newest.id);
     let undone = later_plans
         .filter(|plan| plan.status == Status::Completed)
         .find_map(|plan| state.plans.get(&plan.rolls_back?));
@@ -72,7 +70,7 @@ impl NewestUpdate {
         };
         let is_its_rollback =
             |other: &&Plan| other.rolls_back == Some(plan.id) && !failed_before_start(other);
-        let taken_back_by = state.plans.values().rev().find(is_its_rollback);
+        let taken_back_by = state.plans_newest_first().find(is_its_rollback);
         let is_rolled_back = matches!(plan.status, Status::RollingBack | Status::RolledBack);
         // `unfinished_targets` returns the nodes to roll back, and none past the point of no
         // return. `targets_unchecked` ignores that limit.

@@ -242,7 +242,7 @@ fn restore_with_active_plan(plan: &Plan, name: &NodeName) -> Option<Help> {
 
 /// Suggests rolling back the newest update whose rollback would include the node, if it can start.
 fn restore_with_new_rollback(state: &State, name: &NodeName) -> Option<Help> {
-    let plans = state.plans.values().rev();
+    let plans = state.plans_newest_first();
     let mut updates = plans.filter(|plan| plan.is_update() && plan.status.is_final());
     let (plan, targets) = updates.find_map(|plan| {
         plan.nodes.get(name).filter(|node| node.permitted)?;

@@ -82,7 +82,7 @@ fn in_paused_plan(view: &ClusterView, plan: &Plan, node: &Node, sample: &Sample)
 
 fn after_plan(state: &State, node: &Node, sample: &Sample) -> Option<Wait> {
     let is_started = |plan: &&Plan| plan.nodes.get(&node.name).is_some_and(|it| it.permitted);
-    let mut plans = state.plans.values().rev();
+    let mut plans = state.plans_newest_first();
     let plan = plans.find(|plan| plan.is_update() && is_started(plan))?;
     let progress = plan.nodes.get(&node.name)?;
     let why = match &progress.status {
@@ -132,7 +132,7 @@ fn suggest_rollback(wait: Wait, plan: &Plan) -> Wait {
 
 /// Names the crashes during the newest plan, of the nodes for which `waits` does not.
 pub(super) fn crash_waits(state: &State, waits: &[Wait]) -> Vec<Wait> {
-    let mut plans = state.plans.values().rev();
+    let mut plans = state.plans_newest_first();
     let Some(plan) = plans.find(|plan| plan.executed_wall_ms.is_some()) else {
         return Vec::new();
     };

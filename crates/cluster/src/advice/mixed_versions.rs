@@ -55,7 +55,7 @@ pub(crate) fn suggest(
     affected: Option<&NodeName>,
 ) -> Vec<Help> {
     // Finished updates, newest first.
-    let updates = state.plans.values().rev();
+    let updates = state.plans_newest_first();
     let updates: Vec<&Plan> = updates
         .filter(|plan| plan.is_update() && plan.status.is_final())
         .collect();
@@ -74,16 +74,21 @@ pub(crate) fn suggest(
         // newer irreversible plan it would move nodes away from the only version that all can run.
         let is_superseded = updates
             .iter()
-            .any(|newer| newer.id > plan.id && newer.past_point_of_no_return);
+            .take_while(|newer| newer.id != plan.id)
+            .any(|newer| newer.past_point_of_no_return);
         if candidate.0 == RemedyRank::FullRollback || (candidates.is_empty() && !is_superseded) {
             if has_failed_rollback(state, plan) {
                 candidate.0 = RemedyRank::FailedRollback;
             }
-            let mut plans = state.plans.values().rev();
+            let mut plans = state.plans_newest_first();
             let attempt = plans.find(|other| other.rolls_back == Some(plan.id));
             let attempt = attempt.unwrap_or(*plan);
             // After a later update, the rollback would cover other nodes than the one that failed.
-            let was_continued = newest_update(state).is_some_and(|newest| newest.id > attempt.id);
+            let newest = newest_update(state).map(|it| it.id);
+            let mut later = state
+                .plans_newest_first()
+                .take_while(|it| it.id != attempt.id);
+            let was_continued = later.any(|it| Some(it.id) == newest);
             if !was_continued && rollback_failed(attempt).is_some() {
                 candidate.2.when = format!("to retry the failed rollback to {}", candidate.1);
             }

@@ -5,6 +5,7 @@
 //! A slot is one unit of the `max_unavailable` budget. A state snapshot is a majority-signed digest
 //! of the operator-managed state.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::access::principal::Principal;
@@ -297,6 +298,19 @@ impl State {
     /// can be active together.
     pub fn active_plan(&self) -> Option<&Plan> {
         self.active_plans().next()
+    }
+
+    /// Returns the plans, beginning with the one that started last. A plan that has not started is
+    /// placed by its creation.
+    ///
+    /// IDs do not give this order, because a pending plan can start after one that was created
+    /// later. Members below cluster version 7 order by ID all the same.
+    pub fn plans_newest_first(&self) -> std::vec::IntoIter<&Plan> {
+        let mut plans = Vec::from_iter(self.plans.values().rev());
+        if self.head.version >= version::Cluster::SEVENTH {
+            plans.sort_by_key(|it| Reverse(it.executed_wall_ms.unwrap_or(it.created_wall_ms)));
+        }
+        plans.into_iter()
     }
 
     /// Returns the active plan that includes this node.

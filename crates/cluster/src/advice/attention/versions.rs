@@ -64,7 +64,7 @@ fn omitted_in_memory(
     running_digests: &BTreeMap<&NodeName, Digest>,
 ) -> Option<String> {
     let is_started = |plan: &&Plan| plan.is_update() && plan.nodes.values().any(|it| it.permitted);
-    let plan = state.plans.values().rev().find(is_started)?;
+    let plan = state.plans_newest_first().find(is_started)?;
     let (omitted, others): (Vec<_>, Vec<_>) = running_digests.iter().partition(|&(&name, _)| {
         view.hosts.get(name).is_some_and(|it| it.is_in_memory) && !plan.nodes.contains_key(name)
     });
@@ -99,9 +99,7 @@ fn omitted_nodes_note(
 /// Reports why the newest plan failed to roll back, while there is still something to roll back.
 pub(super) fn failed_rollback_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let plan = state
-        .plans
-        .values()
-        .rev()
+        .plans_newest_first()
         .find(|plan| plan.executed_wall_ms.is_some())?;
     let wait = wait_reasons::rollback_failed(plan)?;
     let update = state.plans.get(&plan.rolls_back.unwrap_or(plan.id))?;

@@ -22,6 +22,7 @@ use crate::advice::attention::explain;
 use crate::advice::automatic_rolls::obstacles;
 use crate::journal::fact::Fact;
 use crate::policy::Reason;
+use crate::state_machine::commands::plan::roll_back_plan::newest_update;
 use crate::state_machine::commands::release::roll_newest;
 use crate::state_machine::commands::release::update_metadata::change_facts;
 use crate::state_machine::commands::{Command, QuarantineRelease, UpdateMetadata};
@@ -412,6 +413,21 @@ fn revoked_release_rolls_back_once_inside_window() {
         !starts_rollback(&fixture),
         "the rollback is attempted only once"
     );
+}
+
+#[test]
+fn rollbacks_follow_the_update_that_started_last() {
+    for (version, newest) in [(Cluster::SEVENTH, PLAN), (Cluster::SIXTH, PlanId(2))] {
+        let mut fixture = cluster_on_revoked_release(Some("daily 00:00-00:00"));
+        fixture.state.head.version = version;
+        let mut overtaking = fixture.plan().clone();
+        overtaking.id = PlanId(2);
+        overtaking.release.as_mut().unwrap().sha256 = Digest::of(b"old");
+        fixture.state.plans.insert(overtaking);
+        fixture.plan().executed_wall_ms = Some(NOW);
+        assert_eq!(newest_update(&fixture.state).unwrap().id, newest);
+        assert_eq!(fixture.decide().proposal.is_some(), newest == PLAN);
+    }
 }
 
 #[test]

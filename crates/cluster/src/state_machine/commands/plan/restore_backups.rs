@@ -150,10 +150,8 @@ fn reinstalled_by(state: &State, plan_to_undo: &Plan, node: &NodeName) -> Option
             && previous_binary.is_some_and(|previous_binary| previous_binary.digest != release)
     };
     let mut later_plans = state
-        .plans
-        .values()
-        .rev()
-        .take_while(|plan| plan.id > plan_to_undo.id);
+        .plans_newest_first()
+        .take_while(|plan| plan.id != plan_to_undo.id);
     later_plans.find(reinstalls).map(|plan| plan.id)
 }
 
@@ -180,7 +178,7 @@ pub(crate) fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanI
     if node.database.healthy {
         return None;
     }
-    let plans = state.plans.values().rev();
+    let plans = state.plans_newest_first();
     let mut plans_with_node = plans.filter_map(|plan| Some((plan, plan.nodes.get(&node.name)?)));
     // `permitted` means that the plan allowed the host to disrupt the node.
     let (plan, progress) = plans_with_node.find(|(_, progress)| progress.permitted)?;

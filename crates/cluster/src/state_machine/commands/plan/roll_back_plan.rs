@@ -222,9 +222,7 @@ pub(crate) fn add_rollback_plan(
 pub fn newest_update(state: &State) -> Option<&Plan> {
     let has_disrupted_node = |plan: &&Plan| plan.nodes.values().any(|node| node.permitted);
     state
-        .plans
-        .values()
-        .rev()
+        .plans_newest_first()
         .filter(|plan| plan.is_update())
         .find(has_disrupted_node)
 }
@@ -249,7 +247,7 @@ pub fn targets(state: &State, ended_plan: &Plan) -> BTreeMap<NodeName, Binary> {
 /// later plan left out of service.
 pub fn unfinished_targets(state: &State, update: &Plan) -> BTreeMap<NodeName, Binary> {
     let is_rolled_back = |name: &NodeName| {
-        let plans = state.plans.values().rev();
+        let plans = state.plans_newest_first();
         let mut attempts =
             plans.filter(|it| it.id == update.id || it.rolls_back == Some(update.id));
         let last = attempts.find_map(|it| Some((it.kind, &it.nodes.get(name)?.status)));
@@ -293,7 +291,7 @@ pub(crate) fn failed_rollback_target<'a>(
 
 /// Returns the newest update that took this node out of service.
 fn newest_update_of<'a>(state: &'a State, name: &NodeName) -> Option<&'a Plan> {
-    let mut plans = state.plans.values().rev();
+    let mut plans = state.plans_newest_first();
     plans.find(|plan| plan.is_update() && plan.nodes.get(name).is_some_and(|node| node.permitted))
 }
 

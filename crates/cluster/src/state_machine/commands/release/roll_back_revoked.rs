@@ -89,7 +89,7 @@ pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
 pub(crate) fn pending_rollbacks(
     state: &State,
 ) -> impl Iterator<Item = (&Plan, NodeName, RollbackTiming<'_>)> {
-    let plans = state.plans.values().rev();
+    let plans = state.plans_newest_first();
     plans.flat_map(move |plan| {
         let nodes = eligible_nodes(state, plan).into_iter();
         nodes.filter_map(move |node| timing(state, plan, &node).map(|timing| (plan, node, timing)))
@@ -124,10 +124,8 @@ fn eligible_nodes(state: &State, plan: &Plan) -> Vec<NodeName> {
     // it.
     let is_superseded = |name: &NodeName| {
         let mut later_plans = state
-            .plans
-            .values()
-            .rev()
-            .take_while(|other| other.id > plan.id);
+            .plans_newest_first()
+            .take_while(|other| other.id != plan.id);
         later_plans.any(|other| {
             let is_rollback_attempt = other.rolls_back == Some(plan.id);
             let node = other.nodes.get(name);
