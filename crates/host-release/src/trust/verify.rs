@@ -125,10 +125,6 @@ pub async fn read(
     }
     // Collect the releases, and the summary of them that the cluster replicates.
     let releases = releases(&loaded, &targets_url, &repository.product, policy);
-    let revoked = releases
-        .iter()
-        .filter_map(SignedRelease::revocation)
-        .collect();
     let newer_root = newer_root(&files, &initial_root.signed, root);
     let newest_root_bytes = newer_root
         .as_ref()
@@ -143,10 +139,7 @@ pub async fn read(
                 targets: targets.version.get(),
             },
             files: files.loaded_files(),
-            revoked,
-            disputed: releases.iter().filter_map(SignedRelease::dispute).collect(),
-            offers: automatic_offers(&releases, wall_ms),
-            advice: releases.iter().filter_map(SignedRelease::advice).collect(),
+            ..summarize(&releases, wall_ms)
         },
         releases,
         ignored: ignored(&loaded),
@@ -154,6 +147,20 @@ pub async fn read(
         newer_root,
         allows_unsigned: false,
     })
+}
+
+/// Returns the part of the metadata that follows from `releases`, which are sorted newest first.
+pub fn summarize(releases: &[SignedRelease], wall_ms: u64) -> Metadata {
+    Metadata {
+        revoked: releases
+            .iter()
+            .filter_map(SignedRelease::revocation)
+            .collect(),
+        disputed: releases.iter().filter_map(SignedRelease::dispute).collect(),
+        offers: automatic_offers(releases, wall_ms),
+        advice: releases.iter().filter_map(SignedRelease::advice).collect(),
+        ..Metadata::default()
+    }
 }
 
 /// Returns the releases of `product`, newest first.
