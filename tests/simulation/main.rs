@@ -16,6 +16,7 @@
 //! - `primary_recovery` runs seeds in which the database is a primary with replicas.
 //! - `settings_recovery` runs seeds in which an operator has edited the databases' settings.
 //! - `data_procedure` runs single steps of the data checks on one model host.
+//! - `restrictions` generates histories of releases, scopes, policies and restores.
 //! - `explorer` searches the states of a smaller model.
 //! - `fabricated` tests the invariant checks themselves.
 //! - `operator_recovery` follows the product's suggestions after each run.
@@ -31,6 +32,7 @@ mod member_recovery;
 mod operator_recovery;
 mod primary_recovery;
 mod quorum_recovery;
+mod restrictions;
 mod scenarios;
 mod settings_recovery;
 mod stored_text;
@@ -177,6 +179,11 @@ fn known_seeds() {
     let known: BTreeMap<&str, BTreeMap<&str, u64>> = serde_json::from_str(text).unwrap();
     for (test, bugs) in known {
         let (simulate, flags): (Simulate, _) = match test {
+            "restrictions::seeds" => {
+                bugs.into_values()
+                    .for_each(|seed| drop(restrictions::run(seed)));
+                continue;
+            }
             "seeds" => (simulate, ""),
             "recovery_with_members" => (member_recovery::simulate, " --members"),
             "recovery_with_data" => (data_recovery::simulate, " --data"),

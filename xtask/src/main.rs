@@ -58,7 +58,7 @@ Test:
            Print the nextest filterset of the ignored tests that --real runs
   test --release [PART ...]
            Also run the lab, live upgrades and every other slow test. Needs root, and takes hours
-  simulate [--data | --quorum | --primary | --settings | --fence | --members | --late] [--seeds N] [--from N] [--trace LINES] [--failures N]
+  simulate [--data | --quorum | --primary | --settings | --fence | --members | --late | --restrictions] [--seeds N] [--from N] [--trace LINES] [--failures N]
            Run the simulation for a range of seeds
   suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release] [SUITE ...]
            Run the long suites and print a table of results. --release optimizes them

@@ -1,10 +1,11 @@
-//! `cargo xtask simulate [--data | --quorum | --primary | --settings | --fence | --members | --late] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! `cargo xtask simulate [--data | --quorum | --primary | --settings | --fence | --members | --late | --restrictions] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
 //! deterministic cluster simulation for a range of random seeds. With `--data`, the databases hold
 //! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
 //! With `--primary`, they are a primary and its replicas. With `--settings`, their settings are edited.
 //! With `--fence`, the firewall rules get in the way of a restart.
 //! With `--members`, hosts are removed in mid-roll and join again.
 //! With `--late`, a release fails after it has begun to serve.
+//! With `--restrictions`, it runs generated histories of releases, scopes, policies and restores instead.
 //! A failing seed prints the command that reproduces it.
 
 use std::process::Command;
@@ -27,7 +28,7 @@ pub const OPTIMIZE: [&str; 5] = [
 /// seed.
 const SEEDS: &str = "1000";
 
-const KINDS: [&str; 7] = [
+const KINDS: [&str; 8] = [
     "--data",
     "--quorum",
     "--primary",
@@ -35,6 +36,7 @@ const KINDS: [&str; 7] = [
     "--fence",
     "--members",
     "--late",
+    "--restrictions",
 ];
 
 /// Each flag, with the environment variable that passes it to the test binary.

@@ -107,6 +107,7 @@ const WITH_PRIMARY: &[Detector] = &[simulation("recovery_with_primary")];
 const WITH_MEMBERS: &[Detector] = &[simulation("recovery_with_members")];
 const WITH_FENCE: &[Detector] = &[simulation("recovery_with_fence")];
 const LATE_FAILURES: &[Detector] = &[simulation("recovery_with_late_failures")];
+const RESTRICTIONS: &[Detector] = &[simulation("restrictions::seeds")];
 const RESTORED_SETTING: &[Detector] = &[single_run(
     "simulation",
     "settings_recovery::failure_behind_the_fence_restores_settings_and_binary",
@@ -323,6 +324,9 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("old-secret-stays", SIMULATION),
     caught_by("rotator-forgotten", SIMULATION),
     caught_by("other-labels-lost", SIMULATION),
+    caught_by("fix-skips-hard-fork", RESTRICTIONS),
+    caught_by("approvers-dropped-silently", RESTRICTIONS),
+    caught_by("restore-forgets-rejection", RESTRICTIONS),
     // Bugs in the host agent and in the layers below the replicated decisions.
     caught_by("second-look-skipped", SIMULATION),
     caught_by("left-drained", SIMULATION),

@@ -234,4 +234,25 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
         "|key, _| !remove.contains(key)",
         "|key, _| !PLANTED && !remove.contains(key)",
     ),
+    // A hard fork binds only its own release, so its fix is rolled beside the old version.
+    patch(
+        "fix-skips-hard-fork",
+        "crates/cluster/src/state_machine/breaking_changes.rs",
+        "let changes = declared(&repository.metadata, &repository.product);",
+        "let mut changes = declared(&repository.metadata, &repository.product);\n    changes.retain(|it| !PLANTED || it.kind != Kind::HardFork || release.has_version(&it.version));",
+    ),
+    // `scope set` drops approvers, and no journal record names them.
+    patch(
+        "approvers-dropped-silently",
+        "crates/cluster/src/state_machine/commands/cluster/put_scope.rs",
+        "context.record_lifted(state, lifted.unwrap_or_default());",
+        "let mut lifted = lifted.unwrap_or_default();\n        lifted.retain(|it| !PLANTED || !matches!(it, crate::restrictions::Restriction::ScopeApprover { .. }));\n        context.record_lifted(state, lifted);",
+    ),
+    // A restore forgets the releases that have had a plan, so a rejected one is rolled automatically.
+    patch(
+        "restore-forgets-rejection",
+        "crates/cluster/src/state_machine/managed_state.rs",
+        "backup.settings.attempts.iter().flatten()",
+        "backup.settings.attempts.iter().flatten().filter(|_| !PLANTED)",
+    ),
 ];

@@ -48,6 +48,7 @@ pub const PARTS: &[Part] = &[
             "xtask simulate --late",
             "xtask simulate --fence",
             "xtask simulate --members",
+            "xtask simulate --restrictions --seeds 10000",
             LONG_SEARCHES,
         ],
     ),

@@ -29,6 +29,7 @@ pub const TABLE: &[Selection] = table! {
     "suites fence-simulation": Ci, Workspace, simulation "recovery_with_fence", SEEDS = "1000";
     "suites settings-simulation": Ci, Workspace, simulation "recovery_with_settings", SEEDS = "1000";
     "suites late-simulation": Ci, Workspace, simulation "recovery_with_late_failures", SEEDS = "1000";
+    "suites restrictions-simulation": Ci, Workspace, simulation "restrictions::seeds", SEEDS = "10000";
     "suites replay": Release("replay"), Replay, cluster "replay::seeds", SEEDS = "500";
     "suites replay-determinism": Release("replay"), Replay, cluster "replay::same_seed_produces_same_trace";
     "suites cluster-chaos": CiAndRelease("chaos"), Workspace, cluster "chaos::real_time::rounds";
