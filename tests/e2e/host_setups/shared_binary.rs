@@ -110,7 +110,10 @@ fn leaving_removes_the_mount_only_between_equal_binaries() {
         [ "$(systemctl show a b -p MainPID)" = "$before" ]; [ -z "$(systemctl show a --value -p DropInPaths)" ]
         [ -x /opt/aegis-updates/a/aegis-server ]
         systemctl restart a b; within 20 serves 1.1.0; within 20 serves 1.0.0 9091
-        eval "$(grep '^  bash .*check-version.sh' said)"; rm -r /opt/aegis-updates; systemctl restart a b; within 20 serves 1.1.0 9091"#,
+        # The reference node has no --version, and does not start without a data directory.
+        step=$(grep '^  bash .*check-version.sh' said); if bash -c "$step" 2> refusal; then exit 1; fi
+        grep 'run the rest of the command without this check' refusal
+        eval "${step#* && }"; rm -r /opt/aegis-updates; systemctl restart a b; within 20 serves 1.1.0 9091"#,
     );
 }
 
