@@ -58,28 +58,12 @@ fn time_write(directory: &Path) -> io::Result<Duration> {
 
 /// Returns the time to export and import a vault of this size. It writes placeholder secrets, so
 /// `aegis` must be a trial's process that has already been counted.
-///
-/// A write that times out counts with its time. A refused write only ends the sample, because the
-/// restart itself judges a binary that refuses the import.
 pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
-    let sizes = vault.value_sizes();
-    let mut writes = Vec::new();
+    let mut import = Duration::ZERO;
     // A binary that has kept the secrets needs no import.
     if aegis.has_secrets().await != Ok(true) {
-        let endpoint = aegis.batch_endpoint();
-        let began = Instant::now();
-        for (index, size) in sizes.iter().enumerate() {
-            if writes.len() >= IMPORT_SAMPLE_MIN && began.elapsed() >= IMPORT_SAMPLE_TIME {
-                break;
-            }
-            let name = format!("rehearsal-{index}");
-            let value = "x".repeat((*size as usize).clamp(1, PLACEHOLDER_BYTES_MAX));
-            let sent = Instant::now();
-            let written = aegis.write_secret(&endpoint, &name, &value).await;
-            if written.is_err_and(|why| !why.is_interruption()) {
-                break;
-            }
-            writes.push(sent.elapsed());
+        for (group, sizes) in vault.import_groups().iter().enumerate() {
+            import += time_writes(aegis, group, sizes).await;
         }
     }
     let names = aegis.list_secrets().await.unwrap_or_default();
@@ -88,5 +72,29 @@ pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
     let scale = vault.secrets as f64 / names.len().max(1) as f64;
     // Each secret is read before the stop, and again after the start.
     let reads = began.elapsed().mul_f64(2.0 * scale);
-    reads + extrapolate_writes(&writes, &sizes)
+    reads + import
+}
+
+/// Writes the first values of one group, and returns the time for all of them.
+///
+/// A write that times out counts with its time. A refused write only ends the sample, because the
+/// restart itself judges a binary that refuses the import.
+async fn time_writes(aegis: &Aegis, group: usize, sizes: &[u64]) -> Duration {
+    let endpoint = aegis.batch_endpoint();
+    let mut writes = Vec::new();
+    let began = Instant::now();
+    for (index, size) in sizes.iter().enumerate() {
+        if writes.len() >= IMPORT_SAMPLE_MIN && began.elapsed() >= IMPORT_SAMPLE_TIME {
+            break;
+        }
+        let name = format!("rehearsal-{group}-{index}");
+        let value = "x".repeat((*size as usize).clamp(1, PLACEHOLDER_BYTES_MAX));
+        let sent = Instant::now();
+        let written = aegis.write_secret(&endpoint, &name, &value).await;
+        if written.is_err_and(|why| !why.is_interruption()) {
+            break;
+        }
+        writes.push(sent.elapsed());
+    }
+    extrapolate_writes(&writes, sizes)
 }

@@ -23,8 +23,10 @@ use super::rollback_forecast::RollbackForecast;
 use super::session::Session;
 use crate::helper::timing::Timing;
 
-/// This many secrets are read to find their sizes. Reading all would flood the vault's audit log.
+/// This many secrets are read to find their sizes. Each read adds an entry to the vault's audit log.
 const SIZE_SAMPLE: usize = 64;
+/// This many are read if that sample is misleading. The audit log holds twice as many entries.
+const SIZE_SAMPLE_MAX: usize = 5_000;
 /// The import of fewer secrets is too short to time, unless their file has `TIMED_BYTES_MIN`.
 const TIMED_SECRETS_MIN: u64 = 16;
 const TIMED_BYTES_MIN: u64 = 1 << 20;
@@ -165,11 +167,20 @@ impl Session<'_> {
         if secrets < TIMED_SECRETS_MIN && file_bytes.unwrap_or(0) < TIMED_BYTES_MIN {
             return None;
         }
-        Some(VaultSize {
+        let mut vault = VaultSize {
             secrets,
-            sample: sample_secret_sizes(aegis).await.unwrap_or_default(),
+            sample: sample_secret_sizes(aegis, SIZE_SAMPLE)
+                .await
+                .unwrap_or_default(),
             file_bytes,
-        })
+        };
+        if secrets > SIZE_SAMPLE as u64
+            && vault.is_sample_misleading()
+            && let Some(sample) = sample_secret_sizes(aegis, SIZE_SAMPLE_MAX).await
+        {
+            vault.sample = sample;
+        }
+        Some(vault)
     }
 
     async fn vault_file_bytes(&self) -> Option<u64> {
@@ -254,9 +265,9 @@ impl Session<'_> {
     }
 }
 
-async fn sample_secret_sizes(aegis: &Aegis) -> Option<Vec<u64>> {
+async fn sample_secret_sizes(aegis: &Aegis, limit: usize) -> Option<Vec<u64>> {
     let names = aegis.list_secrets().await.ok()?;
-    let stride = names.len().div_ceil(SIZE_SAMPLE).max(1);
+    let stride = names.len().div_ceil(limit).max(1);
     let names: Vec<String> = names.into_iter().step_by(stride).collect();
     let values = aegis.read_each(&names).await.ok()?;
     Some(values.iter().flatten().map(|it| it.len() as u64).collect())

@@ -43,6 +43,10 @@ impl RestartTimes {
 const RECORD_BYTES: u64 = 100;
 /// The vault's file has each encrypted byte as a JSON number and a comma.
 const STORED_BYTES_PER_BYTE: f64 = 3.57;
+/// A sample may be wrong about the total by this much, or by a tenth of it.
+const SAMPLE_ERROR_BYTES: u64 = 1 << 20;
+/// The writes of values from this size are timed separately.
+const LARGE_VALUE_BYTES: u64 = 64 << 10;
 
 /// Describes the live vault. The secrets themselves never reach a trial.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,16 +59,40 @@ pub struct VaultSize {
 }
 
 impl VaultSize {
+    /// Returns the total size of the values, including their old versions.
+    fn value_bytes(&self) -> Option<u64> {
+        let with_records = (self.file_bytes? as f64 / STORED_BYTES_PER_BYTE).round() as u64;
+        Some(with_records.saturating_sub(self.secrets * RECORD_BYTES))
+    }
+
+    /// Whether the sample contradicts the file's size. It then has too few or too many of the large
+    /// secrets, or the file has old versions. The import's time grows with the square of the number of
+    /// large secrets, so the total cannot replace their sizes.
+    pub fn is_sample_misleading(&self) -> bool {
+        let sampled_bytes = self.sample.iter().sum::<u64>() * self.secrets;
+        let implied = sampled_bytes.checked_div(self.sample.len() as u64);
+        implied
+            .zip(self.value_bytes())
+            .is_some_and(|(implied, total)| {
+                implied.abs_diff(total) > SAMPLE_ERROR_BYTES.max(total / 10)
+            })
+    }
+
+    /// Returns the sizes of the small values, and then those of the large ones. A trial times each
+    /// group, because writes to a small vault say little about one that is a hundred times larger.
+    pub fn import_groups(&self) -> [Vec<u64>; 2] {
+        let sizes = self.value_sizes().into_iter();
+        sizes.partition(|size| *size < LARGE_VALUE_BYTES).into()
+    }
+
     /// Estimates the size of each value, in the order of the import.
     ///
-    /// The sample gives their distribution, and the file their total. What the sample does not
+    /// The sample gives their distribution, and the file their total. What a partial sample does not
     /// explain is a few large secrets, which are imported last, or old versions, which are not
     /// imported. It therefore counts only for the last write.
     pub fn value_sizes(&self) -> Vec<u64> {
-        let total = self.file_bytes.map(|bytes| {
-            let with_records = (bytes as f64 / STORED_BYTES_PER_BYTE).round() as u64;
-            with_records.saturating_sub(self.secrets * RECORD_BYTES)
-        });
+        let is_partial = (self.sample.len() as u64) < self.secrets;
+        let total = self.value_bytes().filter(|_| is_partial);
         let mut sample = self.sample.clone();
         sample.sort_unstable();
         let mut remaining = total.unwrap_or(u64::MAX);
@@ -181,6 +209,35 @@ mod tests {
             assert_eq!((sizes.len(), sizes[490]), (501, typical));
             assert_eq!(sizes.iter().sum::<u64>(), value_bytes);
         }
+    }
+
+    /// Returns a vault of 1,200 small secrets and 22 large ones, with a sample of these numbers of each.
+    fn mixed_vault(small: usize, large: usize) -> VaultSize {
+        let stored = 1_200 * 40 + 22 * 1_600_000 + 1_222 * RECORD_BYTES;
+        VaultSize {
+            secrets: 1_222,
+            sample: [vec![1_600_000; large], vec![40; small]].concat(),
+            file_bytes: Some((stored as f64 * STORED_BYTES_PER_BYTE) as u64),
+        }
+    }
+
+    #[test]
+    fn sample_with_the_wrong_share_of_large_secrets_is_misleading() {
+        for large in 0..3 {
+            assert!(mixed_vault(62 - large, large).is_sample_misleading());
+        }
+        assert!(!mixed_vault(1_200, 22).is_sample_misleading());
+        assert!(!mixed_vault(0, 0).is_sample_misleading());
+    }
+
+    #[test]
+    fn complete_sample_gives_each_large_secret_and_no_old_version() {
+        let mut vault = mixed_vault(1_200, 22);
+        vault.file_bytes = vault.file_bytes.map(|bytes| bytes * 3);
+        assert_eq!(
+            vault.import_groups(),
+            [vec![40; 1_200], vec![1_600_000; 22]]
+        );
     }
 
     #[test]

@@ -43,6 +43,14 @@ async fn small_beside_a_large_one() {
     measure("away-secrets Mixed", &secrets).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a benchmark: cargo xtask measure away-secrets"]
+async fn small_beside_several_large_ones() {
+    let mut secrets = short_secrets(1_200);
+    secrets.extend((0..22).map(|number| (format!("large{number}"), "x".repeat(1_600_000))));
+    measure("away-secrets Large", &secrets).await;
+}
+
 fn short_secrets(count: u64) -> Vec<Secret> {
     let secret = |number| (format!("s{number}"), format!("{number:040}"));
     (0..count).map(secret).collect()
