@@ -75,7 +75,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     let nodes_to_update = waves.iter().flatten().filter(|node| !node.already_there);
     let paces = Vec::from_iter(nodes_to_update.map(|it| {
         let sample = view.fresh_sample(&it.node);
-        sample.map_or_else(Pace::default, |it| it.remarks.pace())
+        sample.map_or_else(Pace::default, |it| it.remarks.expected_pace())
     }));
     // `deduct_skipped_waits` accounts for these, once the hosts have been asked.
     let skipped = BTreeSet::new();

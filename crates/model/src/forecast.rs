@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::base::duration::format_duration;
 use crate::data::OTHER_FILES;
+use crate::data::fence::LAST_RETRY;
 use crate::data::reasons::Finding;
 use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
@@ -45,6 +47,8 @@ pub struct Forecast {
     pub firewall: Option<String>,
     /// What happens to a direct client's new requests during the restart. Null if unknown.
     pub clients: Option<ClientImpact>,
+    /// How long a restart takes, according to the last restart or rehearsal. Null if unknown.
+    pub restart_ms: Option<u64>,
     /// The host has no load balancer, so it skips the waits for one that the plan does not set.
     pub skips_balancer_waits: bool,
     /// A load balancer moves the node's clients during a drain, and their writes are not replicated back.
@@ -181,6 +185,7 @@ impl Forecast {
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::from_iter(self.erasure_warning());
         warnings.extend(self.save_risk.map(|it| it.to_string()));
+        warnings.extend(self.long_restart_warning());
         if !self.forgets.is_empty() {
             // The CLI omits the rehearsal's finding if it has the same text.
             warnings.push(Finding::Forgotten(self.forgets.clone()).to_string());
@@ -193,6 +198,18 @@ impl Forecast {
             ));
         }
         warnings
+    }
+
+    /// Clients that do not wait fail during any restart, which `ClientImpact` reports.
+    fn long_restart_warning(&self) -> Option<String> {
+        let restart_ms = self.restart_ms.filter(|it| *it > LAST_RETRY.0)?;
+        (self.clients == Some(ClientImpact::Wait)).then(|| {
+            format!(
+                "a restart takes about {}, according to the last restart or rehearsal, so expect direct requests \
+                 to fail: Aegis's own clients give up if it exceeds {LAST_RETRY}",
+                format_duration(restart_ms)
+            )
+        })
     }
 
     pub fn erasure_warning(&self) -> Option<String> {
@@ -212,10 +229,26 @@ mod tests {
     use super::*;
 
     #[test]
+    fn long_restart_is_a_warning_if_clients_wait_for_it() {
+        let warnings = |restart_ms, clients| {
+            let forecast = Forecast {
+                restart_ms: Some(restart_ms),
+                clients: Some(clients),
+                ..Forecast::default()
+            };
+            forecast.warnings().concat()
+        };
+        assert!(warnings(31_000, ClientImpact::Wait).starts_with("a restart takes about 31 s"));
+        assert_eq!(warnings(LAST_RETRY.0, ClientImpact::Wait), "");
+        assert_eq!(warnings(31_000, ClientImpact::Refused), "");
+    }
+
+    #[test]
     fn refusal_remains_until_the_policy_allows_every_cause() {
         let forecast = Forecast {
             settings: SettingsForecast::default(),
             clients: Some(ClientImpact::Wait),
+            restart_ms: None,
             skips_balancer_waits: false,
             strands_writes: false,
             save_risk: None,

@@ -300,6 +300,10 @@ impl Executor {
                     .protector
                     .as_ref()
                     .and_then(|it| it.forecasts().restart_ms()),
+                expected_restart_ms: self
+                    .protector
+                    .as_ref()
+                    .and_then(|it| it.forecasts().expected_restart_ms()),
                 rollback_rehearsal_ms: self
                     .protector
                     .as_ref()

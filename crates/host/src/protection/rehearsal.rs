@@ -52,6 +52,10 @@ impl LastRehearsal {
 #[serde(default)]
 pub struct Forecasts {
     restart_ms: Option<u64>,
+    /// The real time of the last planned restart.
+    measured_ms: Option<u64>,
+    /// `measured_ms`, or the forecast of a later rehearsal if that is longer.
+    expected_ms: Option<u64>,
     rollback: RollbackForecast,
 }
 
@@ -63,6 +67,21 @@ impl Forecasts {
     /// Returns the forecast, if the rehearsal has timed a restart.
     pub const fn restart_ms(&self) -> Option<u64> {
         self.restart_ms
+    }
+
+    pub const fn expected_restart_ms(&self) -> Option<u64> {
+        self.expected_ms
+    }
+
+    fn add_forecast(&mut self, forecast_ms: u64) {
+        self.restart_ms = Some(forecast_ms);
+        self.expected_ms = self.restart_ms.max(self.measured_ms);
+    }
+
+    fn add_restart(&mut self, took: Duration) {
+        self.measured_ms = Some(took.as_millis() as u64);
+        self.expected_ms = self.measured_ms;
+        self.rollback.add_restart(took);
     }
 
     pub fn rollback_rehearsal_ms(&self) -> Option<u64> {
@@ -215,7 +234,7 @@ impl Session<'_> {
         tracing::info!(forecast_ms, ?live_count, ?times, "timed the restart");
         let took = self.observations.rehearsal;
         self.update_forecasts(|it| {
-            it.restart_ms = Some(forecast_ms);
+            it.add_forecast(forecast_ms);
             it.rollback.add_rehearsal(took, restart, task.is_rollback);
             it.rollback.add_findings(findings, &times);
         })
@@ -227,8 +246,7 @@ impl Session<'_> {
     pub(super) async fn record_restart_time(&mut self) {
         let began = self.protector.last_rehearsal.restart_began.locked().take();
         if let Some(took) = began.map(|it| it.elapsed()) {
-            self.update_forecasts(|it| it.rollback.add_restart(took))
-                .await;
+            self.update_forecasts(|it| it.add_restart(took)).await;
         }
     }
 
@@ -278,6 +296,18 @@ mod tests {
     use super::*;
     use crate::protection::launcher::Helper;
     use crate::protection::state::State;
+
+    #[test]
+    fn only_a_real_restart_lowers_the_expected_time_below_the_last_one() {
+        let mut forecasts = Forecasts::default();
+        forecasts.add_restart(Duration::from_secs(31));
+        forecasts.add_forecast(7_000);
+        assert_eq!(forecasts.expected_restart_ms(), Some(31_000));
+        forecasts.add_forecast(50_000);
+        assert_eq!(forecasts.expected_restart_ms(), Some(50_000));
+        forecasts.add_restart(Duration::from_secs(2));
+        assert_eq!(forecasts.expected_restart_ms(), Some(2_000));
+    }
 
     #[tokio::test]
     async fn forecasts_outlast_the_daemon() {

@@ -127,6 +127,9 @@ pub struct Remarks {
     pub rehearsal: Option<String>,
     /// How long a restart takes, according to the last rehearsal. Null if it ran no trial.
     pub restart_ms: Option<u64>,
+    /// The real time of the last planned restart, or the forecast of a later rehearsal if that is longer.
+    /// Null without either, and from an older daemon.
+    pub expected_restart_ms: Option<u64>,
     /// How long the rehearsal of a rollback would take. Null until a rehearsal has run a trial.
     pub rollback_rehearsal_ms: Option<u64>,
     /// How long the restart of a rollback would take. Null until the daemon has timed or forecast a restart.
@@ -175,6 +178,14 @@ impl Remarks {
             restart_ms: self.restart_ms,
             skips_balancer_waits: self.skips_balancer_waits == Some(true),
             balancers_acknowledge: self.balancers_acknowledge == Some(true),
+        }
+    }
+
+    /// Returns the pace for a plan whose own rehearsal has not run yet.
+    pub fn expected_pace(&self) -> Pace {
+        Pace {
+            restart_ms: self.expected_restart_ms.or(self.restart_ms),
+            ..self.pace()
         }
     }
 

@@ -7,6 +7,7 @@ use aegis_updates_api::preview::deduct_skipped_waits;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::forecast::{Forecast, STRANDED_WRITES};
 use aegis_updates_model::plans::spec::{Kind, Spec};
 use futures_util::future::join_all;
@@ -104,7 +105,13 @@ impl MemberService {
         join_all(requests).await.into_iter().flatten().collect()
     }
 
-    pub(super) async fn add_forecasts(&self, state: &State, spec: &Spec, preview: &mut Preview) {
+    pub(super) async fn add_forecasts(
+        &self,
+        state: &State,
+        view: &ClusterView,
+        spec: &Spec,
+        preview: &mut Preview,
+    ) {
         if spec.kind() == Kind::Drain || state.head.version < Cluster::SECOND {
             return;
         }
@@ -123,6 +130,8 @@ impl MemberService {
                     .ok()?
             };
             node.forecast = forecast.under(&spec.data);
+            let sample = view.fresh_sample(&node.node);
+            node.forecast.restart_ms = sample.and_then(|it| it.remarks.expected_pace().restart_ms);
             // The hosts' cautions already have the other causes.
             let mut cautions = node.forecast.warnings();
             if spec.kind() != Kind::Rollback {

@@ -41,7 +41,7 @@ impl MemberService {
             checks,
             self.collect_data_cautions(&state, &request.spec),
             self.find_stranding_nodes(&state, &request.spec),
-            self.add_forecasts(&state, &request.spec, &mut preview)
+            self.add_forecasts(&state, &view, &request.spec, &mut preview)
         );
         preview.cautions.extend(data_warnings);
         add_balancer_warning(&mut preview, &stranding);
