@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aegis_updates_cluster::advice::{attention, handover};
-use aegis_updates_cluster::decision::{gates, handoff, order};
+use aegis_updates_cluster::decision::{gates, handoff, order, window};
 use aegis_updates_cluster::state_machine::apply::apply;
 use aegis_updates_cluster::state_machine::commands::{Command, ExecutePlan};
 use aegis_updates_cluster::state_machine::plan_start::check_no_conflict;
@@ -64,6 +64,13 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         .into_iter()
         .partition(|blocked| blocked.gate.is_opt_in());
     cautions.extend(opt_in_failures.into_iter().map(|blocked| blocked.detail));
+    // While the window is open, those checks cover only the first node.
+    let too_short = plan.and_then(|plan| window::check_length(state, view, plan).err());
+    cautions.extend(
+        too_short
+            .map(|it| it.detail)
+            .filter(|it| !cautions.contains(it)),
+    );
     let target = plan
         .filter(|_| needs_handoff)
         .and_then(|plan| handoff::target(state, view, plan));

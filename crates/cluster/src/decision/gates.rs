@@ -31,6 +31,12 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         blocked.extend(members(state, view, node).err());
     }
     blocked.extend(gates::for_update(state, &fresh_health(view), plan, node));
+    // Waiting for the window to open does not help if it is too short.
+    if let Some(closed) = blocked.iter_mut().find(|it| it.gate == Gate::Window)
+        && let Err(too_short) = window::check_length(state, view, plan)
+    {
+        *closed = too_short;
+    }
     if let Err(closed) = clock::check_window(state, view, plan) {
         // The replicated check would forecast the window's opening by the wrong clock.
         blocked.retain(|other| other.gate != Gate::Window);

@@ -32,7 +32,7 @@ mod recovery;
 mod replication;
 pub mod rollback;
 pub mod rollout;
-mod window;
+pub mod window;
 
 #[cfg(test)]
 mod tests;

@@ -6,7 +6,7 @@
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::node::Node;
-use aegis_updates_model::fleet::view::ClusterView;
+use aegis_updates_model::fleet::view::{ClusterView, Remarks};
 use aegis_updates_model::plans::gates::{BlockedGate, Gate};
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::Status;
@@ -14,6 +14,8 @@ use aegis_updates_model::plans::window::Window;
 use aegis_updates_model::plans::{balancer_waits, estimate};
 
 use crate::state_machine::state::State;
+
+const TOO_SHORT: &str = "is too short for that";
 
 /// Blocks `node` if its update would end after the window has closed. Passes while the window is
 /// closed, which the replicated check reports.
@@ -37,6 +39,27 @@ pub(super) fn check_forecast(
     Ok(())
 }
 
+/// Blocks a plan if the whole window is too short for one of its remaining nodes, whatever the time.
+pub fn check_length(state: &State, view: &ClusterView, plan: &Plan) -> Result<(), BlockedGate> {
+    let window = plan.strategy.window.as_ref();
+    let Some(window) = window.filter(|_| !plan.overridden.contains(&Gate::Window)) else {
+        return Ok(());
+    };
+    for (name, progress) in &plan.nodes {
+        if matches!(
+            progress.status,
+            Status::Pending | Status::Staging | Status::Staged
+        ) && let Some(sample) = view.fresh_sample(name)
+            && sample.remarks.restart_ms.is_some()
+            && let needed_ms = needed_ms(state, plan, &sample.remarks)
+            && needed_ms > window.length_ms()
+        {
+            return Err(blockage(name, needed_ms, window, TOO_SHORT));
+        }
+    }
+    Ok(())
+}
+
 fn check_node(
     state: &State,
     view: &ClusterView,
@@ -53,14 +76,12 @@ fn check_node(
         let detail = format!("{name} has not reported how long its restart takes");
         return Err(BlockedGate::new(Gate::Window, detail));
     }
-    let optional = balancer_waits::optional(plan, state.head.version);
-    let pace = sample.remarks.pace();
-    let needed_ms = estimate::duration(&[pace], 1, &plan.strategy.deadlines, &optional).0;
+    let needed_ms = needed_ms(state, plan, &sample.remarks);
     if needed_ms <= left_ms {
         return Ok(());
     }
     let shortfall = if needed_ms > window.length_ms() {
-        "is too short for that".to_owned()
+        TOO_SHORT.to_owned()
     } else {
         format!(
             "closes in {}; it reopens in {}",
@@ -68,10 +89,19 @@ fn check_node(
             format_duration(window.begins_in_ms(now))
         )
     };
+    Err(blockage(name, needed_ms, window, &shortfall))
+}
+
+fn needed_ms(state: &State, plan: &Plan, remarks: &Remarks) -> u64 {
+    let optional = balancer_waits::optional(plan, state.head.version);
+    estimate::duration(&[remarks.pace()], 1, &plan.strategy.deadlines, &optional).0
+}
+
+fn blockage(name: &NodeName, needed_ms: u64, window: &Window, shortfall: &str) -> BlockedGate {
     let detail = format!(
         "the update of {name} takes about {} according to its rehearsal, and the update window {} {shortfall}",
         format_duration(needed_ms),
         window.describe()
     );
-    Err(BlockedGate::new(Gate::Window, detail))
+    BlockedGate::new(Gate::Window, detail)
 }

@@ -47,6 +47,20 @@ fn node_starts_only_if_its_forecast_fits() {
 }
 
 #[test]
+fn closed_window_is_reported_as_too_short_for_any_remaining_node() {
+    let mut fixture = closing_window();
+    fixture.plan().strategy.window = Some("sat 02:00-02:10".parse().unwrap());
+    remarks(&mut fixture, 3).restart_ms = Some(558_000);
+    assert!(blockage(&mut fixture).contains("opens in"));
+    remarks(&mut fixture, 3).restart_ms = Some(558_001);
+    let why = blockage(&mut fixture);
+    assert!(
+        why.starts_with("the update of n3") && why.ends_with("is too short for that"),
+        "{why}"
+    );
+}
+
+#[test]
 fn sample_from_during_the_rehearsal_is_no_forecast() {
     let mut fixture = closing_window();
     remarks(&mut fixture, 2).rehearsing = true;
