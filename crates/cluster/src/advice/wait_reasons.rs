@@ -219,10 +219,11 @@ pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
 /// The daemon of a removed member still tries to reach the cluster from `address`.
 pub fn removed_host_running(address: &str) -> Wait {
     let detail = format!(
-        "the host at {address} was removed from the cluster, but its daemon is running. If it was unreachable at the time, it keeps its database out of rotation"
+        "a node at {address} was removed from the cluster, but its daemon is running. If it was unreachable at the time, it keeps its database out of rotation"
     );
+    // `doctor` checks every daemon of a host, whereas `status` can reach one that is still a member.
     Wait::new(WaitKind::Offer, "removed_host_running", None, detail)
-        .help("on that host, for the next steps", "aegis-updates status")
+        .help("on that host, for the next steps", "aegis-updates doctor")
 }
 
 /// `left_ms` is the time until the drain ends.

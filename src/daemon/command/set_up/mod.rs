@@ -21,13 +21,14 @@ use aegis_updates_cli::commands::status;
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
 use aegis_updates_model::access::secret::JoinTicket;
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::check::host_is_local;
 use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::daemon::adopt::{
     self, AdoptOptions, Adoption, GeneratedConfig, OtherHost, credentials,
 };
-use aegis_updates_server::daemon::doctor::{ADMIN_TOKEN_PATH, is_admin_token_valid};
+use aegis_updates_server::daemon::doctor::{ADMIN_TOKEN_PATH, check_removal, is_admin_token_valid};
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 use aegis_updates_server::daemon::{Identity, shutdown_export};
 use anyhow::{Context as _, anyhow, bail};
@@ -54,6 +55,12 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
         .any(|it| DaemonUnit::for_config(&it.path).is_none())
     {
         return Err(fail(Exit::Refused, NO_UNITS));
+    }
+    for generated in configs.iter().filter(|it| it.is_adopted) {
+        let config = checks::load(generated)?;
+        if check_removal(&config).await.is_some() {
+            return Err(fail(Exit::Refused, text::removed(&config.node.name)));
+        }
     }
     let role = match options.join {
         _ if has_member() => Role::Member,
@@ -107,6 +114,11 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
             .changed;
     }
     let summary = cluster::wait_until_started(&client).await?;
+    // A removed daemon that was stopped could not report that before the question.
+    let is_listed = |name: &NodeName| summary.nodes.iter().any(|it| it.node == *name);
+    if let Some(name) = own.iter().find(|name| !is_listed(name)) {
+        return Err(fail(Exit::Refused, text::removed(name)));
+    }
     if !changed {
         note!("no change: already set up");
     }

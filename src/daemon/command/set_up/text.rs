@@ -143,6 +143,13 @@ pub fn on_loopback(generated: &GeneratedConfig) -> String {
     )
 }
 
+pub fn removed(node: &NodeName) -> String {
+    format!(
+        "{node} was removed from the cluster, and `--set-up` does not add it again. To rejoin or retire it, follow the \
+         steps that `aegis-updates doctor` prints. To set up only other nodes, add `--port PORT` for each"
+    )
+}
+
 pub fn name_taken(node: &NodeName, config: &Path) -> String {
     format!(
         "the cluster already has a member {node}. If that is another database, change node.name in {}. If it is an \

@@ -13,7 +13,8 @@ use aegis_updates_api::nodes::{Node, Nodes};
 use aegis_updates_api::plan::PlanNode;
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
 use aegis_updates_api::summary::Summary;
-use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
+use aegis_updates_cluster::advice::wait_reasons::{REMOVED_MEMBER, Wait, WaitKind};
+use aegis_updates_host_os::daemons::DEFAULT_SOCKET;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_model::base::duration::{Millis, format_duration};
 use aegis_updates_model::base::limits::RECONNECT_GRACE;
@@ -172,19 +173,47 @@ pub(super) async fn check_status(config: &Config) -> Option<String> {
     )
 }
 
+/// If the running daemon knows that it was removed from its cluster, returns that and the next steps.
+pub async fn check_removal(config: &Config) -> Option<String> {
+    let client = local_client(config, Some(Consistency::Local))?;
+    describe_removal(&client.summary().await.ok()?.waits)
+}
+
+fn describe_removal(waits: &[Wait]) -> Option<String> {
+    let removal = waits.iter().find(|wait| wait.code == REMOVED_MEMBER)?;
+    let steps = removal
+        .help
+        .iter()
+        .map(|it| format!("{}: `{}`", it.when, it.command));
+    Some(format!(
+        "{}. Next steps: {}",
+        removal.detail,
+        Vec::from_iter(steps).join("; ")
+    ))
+}
+
 /// Asks the local daemon whether it is in contact with a majority.
 pub(super) async fn check_quorum(config: &Config, path: &Path) -> Option<String> {
     let client = local_client(config, Some(Consistency::Local))?;
     // Starting the other daemons does not help after a restore, so report that cause first.
     let summary: Option<Summary> = client.summary().await.ok();
     let waits = summary.map(|summary| summary.waits).unwrap_or_default();
+    if let Some(removal) = describe_removal(&waits) {
+        return Some(removal);
+    }
     let is_halted = |wait: &Wait| match &*wait.code {
         "history_diverged" | "majority_restored" => true,
         "outdated_member" => wait.subject.as_deref() == Some(config.node.name.as_str()),
         _ => false,
     };
     if let Some(Wait { detail, .. }) = waits.into_iter().find(is_halted) {
-        return Some(format!("{detail}. Run `aegis-updates status`"));
+        // On a host with several daemons, `status` could reach another one.
+        let socket = &config.node.control_socket;
+        let endpoint = match socket == Path::new(DEFAULT_SOCKET) {
+            true => String::new(),
+            false => format!(" --endpoint unix:{}", socket.display()),
+        };
+        return Some(format!("{detail}. Run `aegis-updates status{endpoint}`"));
     }
     let cluster: Cluster = client.cluster().await.ok()?;
     let stale_for = Millis(cluster.stale_ms?);
@@ -239,6 +268,8 @@ pub(super) fn check_port(
 mod tests {
     use std::os::unix::net::UnixListener;
 
+    use aegis_updates_cluster::advice::wait_reasons::removed;
+
     use super::*;
     use crate::config::example::EXAMPLE;
     use crate::config::load::parse;
@@ -251,6 +282,18 @@ mod tests {
         assert!(!is_restarting(&config).await);
         let _listener = UnixListener::bind(&config.node.control_socket).unwrap();
         assert!(is_restarting(&config).await);
+    }
+
+    #[test]
+    fn removal_is_reported_with_its_steps() {
+        let waits = [removed(&"db3".parse().unwrap(), true)];
+        let text = describe_removal(&waits).unwrap();
+        assert!(text.starts_with("db3 was removed"), "{text}");
+        assert!(
+            text.contains("cluster join ") && text.contains("node leave"),
+            "{text}"
+        );
+        assert_eq!(describe_removal(&[]), None);
     }
 
     #[test]

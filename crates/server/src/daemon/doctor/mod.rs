@@ -40,7 +40,7 @@ use self::member::{
     check_balancer, check_daemon, check_port, check_quorum, check_status, local_client,
     other_nodes, stopped_daemon_findings,
 };
-pub use self::member::{is_daemon_running, is_restarting};
+pub use self::member::{check_removal, is_daemon_running, is_restarting};
 pub use self::replication::{local_peer_warnings, peer_warnings};
 use super::identity::Identity;
 use super::{damage, host, login};
