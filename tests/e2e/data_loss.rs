@@ -236,6 +236,19 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         NEEDS_OPERATOR,
         &["on n2: the rollback would lose data", "applied only to n3"],
     );
+    let typo = [
+        "rollback",
+        "--accept-loss",
+        "documents",
+        "--accept-loss-on",
+        "n2,typo",
+    ];
+    let rejected = run_cli(&cluster, "n1", &typo).await;
+    let message = String::from_utf8_lossy(&rejected.stderr);
+    assert!(
+        message.contains("node typo is not part of plan p-1"),
+        "{message}"
+    );
     let accepted = accept_on("n2").await;
     assert_output(
         &accepted,

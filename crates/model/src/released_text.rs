@@ -169,8 +169,7 @@ pub fn split_remedy(printed: &str) -> (&str, &str) {
 /// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
 pub fn explain_code(detail: &str) -> String {
     if detail == REVIEW_PAUSE {
-        return "the rehearsal found that requests would fail or a rollback would lose data"
-            .to_owned();
+        return "the rehearsal found a risk that needs a review".to_owned();
     }
     let node = detail.strip_prefix("data_lost (");
     match node.and_then(|rest| rest.strip_suffix(')')) {

@@ -21,20 +21,16 @@ fn estimate_ms(plan: &Plan, paces: &[Pace], deadlines: &Deadlines, state: &State
     estimate::duration(paces, plan.strategy.max_unavailable, deadlines, &optional).0
 }
 
-/// Estimates how long the rollback of these nodes takes, from what their hosts have reported. The
-/// hosts rehearse at the same time, before the first restart.
+/// Estimates how long the rollback of these nodes takes, from what their hosts have reported.
 pub(super) fn estimate_rollback_ms(
     plan: &Plan,
     nodes: &[NodeName],
     state: &State,
     hosts: &Hosts,
 ) -> u64 {
-    let reports = || nodes.iter().map(|name| remarks(hosts, name));
-    let rehearsal_ms = reports().filter_map(|it| it?.rollback_rehearsal_ms).max();
-    let paces = reports().map(|it| it.map_or_else(Pace::default, Remarks::rollback_pace));
-    let deadlines = plan.strategy.deadlines.for_rollback();
-    let restarts_ms = estimate_ms(plan, &Vec::from_iter(paces), &deadlines, state);
-    restarts_ms.saturating_add(rehearsal_ms.unwrap_or(0))
+    let reports = Vec::from_iter(nodes.iter().map(|name| remarks(hosts, name)));
+    let optional = balancer_waits::optional(plan, state.head.version);
+    estimate::rollback_duration(&reports, &plan.strategy, &optional).0
 }
 
 impl ProgressSummary {

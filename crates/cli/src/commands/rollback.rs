@@ -5,6 +5,7 @@
 //! `taken_back_by` link a rollback and its update, and `beside` lists the other active plans. An
 //! update is `past_no_return` once it has changed the data irreversibly.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_api::client::Error;
@@ -18,6 +19,7 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::quorum_math::majority;
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::{balancer_waits, estimate};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
@@ -84,7 +86,9 @@ pub(crate) async fn rollback(
                 return Err(Failure::usage(message));
             }
             let nodes = nodes_to_roll_back(&plan);
-            let question = plan_question(id, plan.version.as_deref(), &nodes);
+            let takes_ms = estimate_ms(session, &plan, &nodes).await;
+            let previous = previous_versions(&plan, &nodes);
+            let question = plan_question(id, plan.version.as_deref(), &nodes, &previous, takes_ms);
             let mut warnings = quarantine_warnings(session, &plan, &nodes).await;
             warnings.extend(downtime_warning(plan.strategy.hard_fork, &nodes));
             let prompt = Prompt {
@@ -168,13 +172,54 @@ fn nodes_to_roll_back(plan: &Plan) -> Vec<&str> {
     nodes.map(|node| node.node.as_str()).collect()
 }
 
+/// Returns the versions to which `nodes` return.
+fn previous_versions<'a>(plan: &'a Plan, nodes: &[&str]) -> Vec<&'a str> {
+    let selected = plan
+        .nodes
+        .iter()
+        .filter(|it| nodes.contains(&it.node.as_str()));
+    let versions = selected.filter_map(|it| Some(it.rollback_target.as_ref()?.version.as_str()));
+    Vec::from_iter(BTreeSet::from_iter(versions))
+}
+
+/// Estimates the rollback of a plan that has ended. Returns `None` if it may have to wait for a host.
+async fn estimate_ms(session: &Session, plan: &Plan, nodes: &[&str]) -> Option<u64> {
+    plan.ended_at.as_ref()?;
+    let version = session.client.cluster().await.ok()?.version;
+    let all = session.client.nodes().await.ok()?.nodes;
+    if all.iter().any(|it| !it.reachable) {
+        return None;
+    }
+    let selected = all.iter().filter(|it| nodes.contains(&it.node.as_str()));
+    let reports = Vec::from_iter(selected.map(|it| Some(&it.remarks)));
+    let kept = plan.kept_waits.iter().copied().collect();
+    let optional = balancer_waits::optional_under(&plan.strategy, &kept, version);
+    Some(estimate::rollback_duration(&reports, &plan.strategy, &optional).0)
+}
+
 /// Returns the prompt for a plan other than the newest update.
-fn plan_question(id: &str, version: Option<&str>, nodes: &[&str]) -> String {
+fn plan_question(
+    id: &str,
+    version: Option<&str>,
+    nodes: &[&str],
+    previous: &[&str],
+    takes_ms: Option<u64>,
+) -> String {
     let update = version.map_or_else(String::new, |it| format!(" (the update to {it})"));
     if nodes.is_empty() {
         return format!("Roll back plan {id}{update}?");
     }
-    format!("Roll back plan {id}{update} on {}?", format_names(nodes))
+    let target = match previous {
+        [] => String::new(),
+        versions => format!(", returning to {}", versions.join(" and ")),
+    };
+    let duration = takes_ms.map_or_else(String::new, |it| {
+        format!(" (takes about {})", format_duration(it))
+    });
+    format!(
+        "Roll back plan {id}{update} on {}{target}{duration}?",
+        format_names(nodes)
+    )
 }
 
 /// The rollback of a hard fork is also a hard fork.
@@ -478,10 +523,10 @@ mod tests {
     #[test]
     fn prompt_names_the_nodes_and_the_downtime_of_a_hard_fork() {
         let nodes = ["a", "b"];
-        let question = plan_question("p-9", Some("0.3.0"), &nodes);
+        let question = plan_question("p-9", Some("0.3.0"), &nodes, &["0.2.6"], Some(10_000));
         assert_eq!(
             question,
-            "Roll back plan p-9 (the update to 0.3.0) on a, b?"
+            "Roll back plan p-9 (the update to 0.3.0) on a, b, returning to 0.2.6 (takes about 10 s)?"
         );
         let warning = downtime_warning(true, &nodes).unwrap();
         assert!(warning.contains("stops a, b at once") && warning.contains("downtime"));

@@ -49,6 +49,10 @@ impl Prompt<'_> {
         session: &Session,
         request: &mut RollBack,
     ) -> Result<Option<Exit>, Failure> {
+        // Skip the prompt: the server rejects the request and names the node.
+        if self.names_unknown_node(request) {
+            return Ok(None);
+        }
         let is_interactive = findings::is_interactive(session);
         // Older daemons reject the request's newer fields.
         let is_current = is_interactive && has_version_7(session).await;
@@ -80,6 +84,13 @@ impl Prompt<'_> {
         }
         ask(session, self.question, self.warnings)?;
         Ok(None)
+    }
+
+    fn names_unknown_node(&self, request: &RollBack) -> bool {
+        let mut named = request.accept_loss_on.iter().flatten();
+        self.update.is_some_and(|plan| {
+            named.any(|name| plan.nodes.iter().all(|it| it.node.as_str() != name))
+        })
     }
 
     /// Whether nothing is urgent, and the rollback would be a plan of its own. Such a plan changes no

@@ -8,6 +8,7 @@ use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_model::base::quorum_math::majority;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::ClusterView;
+use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::{Direction, Plan, Status as PlanStatus};
 use aegis_updates_model::plans::progress::Status;
@@ -132,7 +133,14 @@ struct UnreachableNode {
 fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = wait_reasons::plan_detail(plan);
-    let why = explain_code(why.as_deref().unwrap_or("an operator paused it"));
+    let why = match why.as_deref() {
+        // Only the rehearsal of an update tries a rollback.
+        Some(REVIEW_PAUSE) if plan.is_update() => {
+            "the rehearsal found that requests would fail or a rollback would lose data".to_owned()
+        }
+        Some(REVIEW_PAUSE) => "the rehearsal found that requests would fail".to_owned(),
+        why => explain_code(why.unwrap_or("an operator paused it")),
+    };
     let mut detail = format!("{} is paused: {why}", describe_plan(plan));
     if let Some((node, judgement)) = statements::unreviewed(plan)
         .next()

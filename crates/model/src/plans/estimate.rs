@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use super::balancer_waits::BalancerWait;
 use super::deadlines::Deadlines;
+use super::strategy::Strategy;
 use crate::base::duration::Millis;
+use crate::fleet::view::Remarks;
 
 /// The typical time to stop, start and verify a database, and for its peers to see it again.
 const TYPICAL_RESTART: Millis = Millis::seconds(5);
@@ -40,6 +42,30 @@ pub fn duration(
     let batches = nodes.chunks(at_once.max(1) as usize);
     let slowest = batches.filter_map(|batch| batch.iter().map(node_ms).max());
     Millis(slowest.fold(0, u64::saturating_add))
+}
+
+/// Returns the time to roll back an update with this `strategy`, from each host's report, if it has
+/// one. The hosts rehearse at the same time, before the first restart.
+pub fn rollback_duration(
+    reports: &[Option<&Remarks>],
+    strategy: &Strategy,
+    optional: &BTreeSet<BalancerWait>,
+) -> Millis {
+    let rehearsals = reports
+        .iter()
+        .flatten()
+        .filter_map(|it| it.rollback_rehearsal_ms);
+    let paces = reports
+        .iter()
+        .map(|it| it.map_or_else(Pace::default, Remarks::rollback_pace));
+    let deadlines = strategy.deadlines.for_rollback();
+    let restarts = duration(
+        &Vec::from_iter(paces),
+        strategy.max_unavailable,
+        &deadlines,
+        optional,
+    );
+    Millis(restarts.0.saturating_add(rehearsals.max().unwrap_or(0)))
 }
 
 #[cfg(test)]
