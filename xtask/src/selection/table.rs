@@ -112,6 +112,7 @@ pub const TABLE: &[Selection] = table! {
     // Time behind the fence with 1,000 secrets, and with 500 small ones beside a large one.
     "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::thousand";
     "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::small_beside_a_large_one";
+    "measure away-secrets": Manual, WithAegis, e2e "real_aegis::rotation_time::secrets::small_beside_several_large_ones";
     // Failed requests and the longest wait without a load balancer.
     "measure direct": Manual, WithAegis, e2e "real_aegis::rotation_time::direct::clients";
     // Time and memory of a rollback that converts documents.
