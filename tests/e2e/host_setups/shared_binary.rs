@@ -143,6 +143,25 @@ fn unit_with_two_databases_is_refused() {
     );
 }
 
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn removed_node_is_named_by_doctor_and_set_up() {
+    run(
+        r#"node c 9092; aegis-updates --yes adopt --set-up > /dev/null; within 30 status_has '^OK 3 nodes'
+        aegis-updates --yes cluster remove c; systemctl restart aegis-updates@c
+        is_explained() { ! aegis-updates doctor > said 2>&1 && tr -s ' \n' ' ' < said | grep 'c was removed.*leave --config /etc/aegis-updates/c.toml'; }
+        within 30 is_explained || { cat said; false; }
+        if grep 'cluster recover' said; then exit 1; fi
+        within 30 status_has 'next steps: *aegis-updates doctor'
+        is_refused() {
+            if aegis-updates --yes adopt --set-up 2> said; then cat said; exit 1; fi
+            cat said; grep -q 'c was removed' said
+        }
+        is_refused; systemctl stop aegis-updates@c; is_refused
+        aegis-updates --yes adopt --set-up --port 9090 --port 9091"#,
+    );
+}
+
 /// The units start `current/aegis-server`, after a script that changes the mode of every file.
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]

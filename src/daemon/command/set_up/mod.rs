@@ -116,7 +116,9 @@ pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> 
     let summary = cluster::wait_until_started(&client).await?;
     // A removed daemon that was stopped could not report that before the question.
     let is_listed = |name: &NodeName| summary.nodes.iter().any(|it| it.node == *name);
-    if let Some(name) = own.iter().find(|name| !is_listed(name)) {
+    if let Some(name) = own.iter().find(|name| !is_listed(name))
+        && summary.verdict != Verdict::NoQuorum
+    {
         return Err(fail(Exit::Refused, text::removed(name)));
     }
     if !changed {

@@ -135,7 +135,7 @@ fn pause_code_is_printed_as_a_sentence() {
     stored.status = Status::Cancelled;
     for plan in [paused, Plan::from_state(&stored, state)] {
         let outcome = &receipt(&plan, None)[0];
-        assert!(outcome.ends_with("a rollback would lose data"), "{outcome}");
+        assert!(outcome.ends_with("a risk that needs a review"), "{outcome}");
     }
 }
 
