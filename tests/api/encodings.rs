@@ -130,3 +130,21 @@ async fn pasted_signature_reaches_the_cluster() {
     assert_contains(&replace("AAAA!").await, &["not valid base64"]);
     rig.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn truncated_file_is_rejected_with_the_cause() {
+    let rig = Rig::with_nodes(1).await;
+    let operator = Operator::new(&rig);
+    for (command, text, cause) in [
+        ("token whoami --token-file", "\r\n", "is empty"),
+        ("cluster restore", "\u{feff}{\"backup\":{", "EOF while"),
+        ("release trust --at file:///r", "{\"signed\":", "EOF while"),
+    ] {
+        let file = operator.write_file("input", text);
+        let arguments: Vec<_> = command.split(' ').chain([file.as_str()]).collect();
+        let output = operator.run(&arguments, &[]).await;
+        assert_ne!(output.status, 0, "{command}");
+        assert_contains(&output.stderr, &[cause]);
+    }
+    rig.shutdown().await;
+}

@@ -18,6 +18,7 @@ use serde::Deserialize;
 use super::exit::Failure;
 use super::local_daemons::{self, Target};
 use crate::globals::Globals;
+use crate::output::term::note;
 use crate::session::Session;
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -92,7 +93,7 @@ pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session,
 /// order of precedence.
 fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure> {
     if let Some(path) = &globals.token_file {
-        return read_secret(path).map(Some).map_err(Failure::usage);
+        return read_token(path).map(Some);
     }
     if let Some(token) = token_from_environment()? {
         return Ok(Some(token));
@@ -110,7 +111,15 @@ fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure
              plain HTTP; pass a token for that endpoint with `--token-file FILE`"
         )));
     }
-    read_secret(path).map(Some).map_err(Failure::usage)
+    read_token(path).map(Some)
+}
+
+fn read_token(path: &Path) -> Result<String, Failure> {
+    let token = read_secret(path).map_err(Failure::usage)?;
+    if token.is_empty() {
+        note!("warning: the token file {} is empty", path.display());
+    }
+    Ok(token)
 }
 
 /// Returns `AEGIS_UPDATES_TOKEN`, unless it is unset or blank.

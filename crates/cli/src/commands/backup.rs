@@ -179,8 +179,13 @@ fn read_backup(file: &Path) -> Result<Records, Failure> {
     let first_line = first_line.unwrap_or_default();
     format::check(&first_line).map_err(|version_error| invalid(version_error.to_string()))?;
     let header = serde_json::from_slice(&first_line);
-    let BackupHeader { backup } =
-        header.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
+    let BackupHeader { backup } = header.map_err(|error| {
+        invalid(if export_lines::is_header(&first_line) {
+            format!("not a complete backup: {error}")
+        } else {
+            "not a complete backup, or still encrypted".to_owned()
+        })
+    })?;
     let digest = backup.digest();
     // Verification reads the backup more than once, so copy a pipe to a file.
     let mut copy;

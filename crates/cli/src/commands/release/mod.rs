@@ -271,9 +271,10 @@ fn trust_request(
 ) -> anyhow::Result<TrustRepository> {
     let text = aegis_updates_host_os::storage::files::read_text(&root);
     let text = text.with_context(|| format!("failed to read {}", root.display()))?;
-    let document: Value = serde_json::from_str(&text).unwrap_or_default();
+    let problem = "is not a repository root; use the repository's metadata/1.root.json";
+    let document: Value = serde_json::from_str(&text)
+        .with_context(|| format!("{} {problem}. Invalid JSON", root.display()))?;
     if document["signed"]["_type"] != "root" {
-        let problem = "is not a repository root; use the repository's metadata/1.root.json";
         bail!("{} {problem}", root.display());
     }
     let files = copy.map(|copy| offline::metadata(&copy)).transpose()?;
