@@ -99,7 +99,7 @@ fn partial_rollback_is_not_blamed_for_other_nodes() {
         Vec::from_iter(text.split_whitespace()).join(" ")
     };
     let text = render(&summary);
-    assert!(text.contains("did not include n1 and n2"), "{text}");
+    assert!(text.contains("did not include n1, n2"), "{text}");
     assert!(!text.contains("did not finish"), "{text}");
 
     let update = summary.newest_update.as_mut().unwrap();

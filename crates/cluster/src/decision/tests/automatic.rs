@@ -220,7 +220,9 @@ fn soonest_future_release_is_prefetched_if_no_fix_is_left() {
     assert_eq!(prefetched(&tried).unwrap(), "1.2.0");
     let mut running = with_last("1.1.0");
     for number in 1..=3 {
-        running.node(number).database.digest = Some(Digest::of(b"1.1.0"));
+        let database = &mut running.node(number).database;
+        database.digest = Some(Digest::of(b"1.1.0"));
+        database.installed = database.digest;
     }
     assert_eq!(prefetched(&running).unwrap(), "1.2.0");
 }
