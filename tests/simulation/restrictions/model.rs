@@ -211,8 +211,10 @@ impl Model {
         };
         let oldest = NODES.map(|node| self.running(node)).into_iter().min();
         let mut skipped = self.between(oldest.unwrap_or(0), version - 1);
-        let mut newer = self.releases.range(version + 1..);
-        let is_newer_tried = newer.any(|(&it, _)| self.was_tried(it) && self.is_on_offer(it));
+        let newer = || self.releases.range(version + 1..).map(|(&it, _)| it);
+        // The newest offer is no fallback, even if a withdrawn release above it was tried.
+        let is_fallback = newer().any(|it| self.is_on_offer(it));
+        let is_newer_tried = is_fallback && newer().any(|it| self.was_tried(it));
         let own = select([
             (Ban::HardFork, release.hard_fork),
             (Ban::FormatChange, skipped.any(|it| it.changes_format)),

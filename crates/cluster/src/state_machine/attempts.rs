@@ -9,6 +9,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan::{Plan, Status};
+use semver::Version;
 use serde::{Deserialize, Serialize};
 
 use super::state::State;
@@ -22,6 +23,7 @@ pub const POLICY_UNCONFIRMED: &str = "policy_unconfirmed";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attempt {
     pub sha256: Digest,
+    pub version: Version,
     /// The release's newest plan.
     pub plan: PlanId,
     /// Whether a rollback plan undid the release.
@@ -59,6 +61,7 @@ pub(crate) fn all(state: &State) -> Vec<Attempt> {
     let stored = state.plans.values().filter_map(|plan| {
         Some(Attempt {
             sha256: attempted_release(state, plan)?,
+            version: plan.release.as_ref()?.version.clone(),
             plan: plan.id,
             was_undone: undone.contains(&plan.id),
         })

@@ -153,6 +153,7 @@ fn automatic_roll_follows_signer_advice() {
 fn cluster_with_offers(offers: &[(&str, u64)]) -> Fixture {
     let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
     fixture.state.head.version = Cluster::SEVENTH;
+    fixture.plan().release.as_mut().unwrap().version = "1.1.0".parse().unwrap();
     let metadata = &mut fixture.state.repositories.get_mut(&()).unwrap().metadata;
     let template = metadata.offers.remove(0);
     for (version, days) in offers {
@@ -176,7 +177,9 @@ fn due_version(fixture: &Fixture) -> Option<String> {
 }
 
 fn mark_tried(fixture: &mut Fixture, version: &str) {
-    fixture.plan().release.as_mut().unwrap().sha256 = Digest::of(version.as_bytes());
+    let release = fixture.plan().release.as_mut().unwrap();
+    release.version = version.parse().unwrap();
+    release.sha256 = Digest::of(version.as_bytes());
     fixture.plan().status = Status::RolledBack;
 }
 
@@ -206,6 +209,13 @@ fn automatic_roll_never_falls_back_past_a_tried_release() {
         mark_tried(&mut fixture, tried);
         assert_eq!(due_version(&fixture), None, "{tried}");
     }
+}
+
+#[test]
+fn automatic_roll_does_not_pass_a_tried_release_that_was_superseded() {
+    let mut fixture = cluster_with_offers(&[("1.3.0", 90), ("1.1.1", 0)]);
+    mark_tried(&mut fixture, "1.2.0");
+    assert_eq!(due_version(&fixture), None);
 }
 
 #[test]

@@ -75,12 +75,16 @@ pub(crate) fn newest_installable(state: &State) -> Option<&Release> {
 /// that hides the older ones.
 ///
 /// From cluster version 7, a release whose earliest start lies ahead hides nothing, so that it does
-/// not delay a fix. One that was tried always does: an operator decides what follows an attempt.
+/// not delay a fix. The search never passes one that was tried, even if that is no longer on offer:
+/// an operator decides what follows an attempt.
 fn candidates<'a>(state: &State, repository: &'a Repository) -> Vec<&'a Release> {
     let names = state.nodes.keys().cloned().collect();
     let offers = repository.offers();
     let mut candidates = Vec::new();
     for release in offers.filter(|release| check_upgrade_path(state, release, &names).is_ok()) {
+        if !candidates.is_empty() && was_newer_tried(state, release) {
+            break;
+        }
         candidates.push(release);
         let is_skipped = state.head.version >= Cluster::SEVENTH
             && wait_ms(state, repository, release) > 0
@@ -101,6 +105,11 @@ fn wait_ms(state: &State, repository: &Repository, release: &Release) -> u64 {
 
 fn was_tried(state: &State, release: &Release) -> bool {
     attempts::plan_of(state, &release.sha256).is_some()
+}
+
+fn was_newer_tried(state: &State, release: &Release) -> bool {
+    let attempts = attempts::all(state);
+    attempts.iter().any(|it| it.version > release.version)
 }
 
 /// Returns whether the release would change a node, and downgrade none.
