@@ -118,7 +118,7 @@ refusals! {
         "run `aegis-updates roll {from}` first";
     #[error("rolling {node} from {} to {asked} crosses a breaking change: {}", .running.as_deref().unwrap_or("an unknown version"), format_list(.changes))]
     BreakingChange { node: NodeName, running: Option<String>, asked: String, changes: Vec<BreakingChange>, flags: MissingFlags } = "breaking_change", Unprocessable, Client,
-        "add {flags} to `aegis-updates roll {asked}`";
+        "repeat the command with {flags}; to undo an update, run `aegis-updates rollback` instead";
     #[error("node {node} is part of active plan {plan}")]
     NodeBusy { node: NodeName, plan: PlanId } = "node_busy", Unprocessable, Client,
         "wait for the plan to end, or run `aegis-updates plan cancel {plan}`";

@@ -53,7 +53,8 @@ pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &Heal
     match StagingPart::from(work.part) {
         StagingPart::Preflight if *back_up_data && probe.replication.is_some() => {
             let detail = "--back-up-data cannot be used with a database that replicates, because a restored \
-                          member would lack writes that it has acknowledged; roll without it";
+                          member would lack writes that it has acknowledged; roll without it, \
+                          and with --irreversible if the release changes the data format";
             work::fail(context, Step::Staging, Class::StagingFailed, detail)
         }
         StagingPart::Preflight => preflight(context, work, probe, target, *allow_drift),
