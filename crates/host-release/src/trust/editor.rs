@@ -38,6 +38,13 @@ pub struct LocalRepository {
     now: Option<Timestamp>,
 }
 
+fn target_name(manifest: &Manifest) -> String {
+    format!(
+        "{}-{}-{}",
+        manifest.product, manifest.version, manifest.platform
+    )
+}
+
 impl LocalRepository {
     pub const fn new(directory: PathBuf) -> Self {
         Self {
@@ -106,6 +113,14 @@ impl LocalRepository {
         newest(names).into_iter().map(read).collect()
     }
 
+    /// Returns the manifest with which this product, version and platform are already signed.
+    pub async fn previous_manifest(&self, manifest: &Manifest) -> anyhow::Result<Option<Manifest>> {
+        let (repository, _) = self.load().await?;
+        let name = target_name(manifest);
+        let mut existing = ExistingRelease::all(&repository).into_iter();
+        Ok(existing.find(|it| it.name == name).map(|it| it.manifest))
+    }
+
     /// Copies `file` into the repository and signs it as the release that `manifest` describes.
     pub async fn add(
         &self,
@@ -119,10 +134,7 @@ impl LocalRepository {
         let sha256: Digest = sha256.map_err(|_| anyhow!("invalid SHA-256 digest"))?;
         // If the file is an archive, the manifest holds the digest of the binary inside it.
         let sha256 = manifest.program.unwrap_or(sha256);
-        let name = format!(
-            "{}-{}-{}",
-            manifest.product, manifest.version, manifest.platform
-        );
+        let name = target_name(manifest);
         // A release name must always refer to the same binary, and a binary to the same version.
         let (repository, _) = self.load().await?;
         let existing = ExistingRelease::all(&repository);

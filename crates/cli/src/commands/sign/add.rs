@@ -178,8 +178,14 @@ pub async fn add(args: AddArgs) -> anyhow::Result<String> {
     };
     let Signing { key, lasts } = args.signing;
     let repository = LocalRepository::new(args.directory);
+    let previous = repository.previous_manifest(&manifest).await?;
     let added = repository.add(&args.file, &manifest, &key, lasts.as_duration());
     added.await?;
+    for limit in previous.iter().flat_map(|it| dropped_limits(it, &manifest)) {
+        crate::output::term::note!(
+            "warning: this removed a restriction of the release; to keep it, repeat the command with {limit}"
+        );
+    }
     let Manifest {
         product, version, ..
     } = manifest;
@@ -189,6 +195,18 @@ pub async fn add(args: AddArgs) -> anyhow::Result<String> {
         "signed {product} {version}{}",
         binary_path.unwrap_or_default()
     ))
+}
+
+/// Returns the options that `previous` was signed with, and that signing again does not inherit.
+fn dropped_limits(previous: &Manifest, manifest: &Manifest) -> Vec<String> {
+    let limits = [
+        ("--cohort", &previous.cohort, &manifest.cohort),
+        ("--not-before", &previous.not_before, &manifest.not_before),
+    ];
+    let dropped = limits.into_iter().filter(|(_, _, new)| new.is_none());
+    dropped
+        .filter_map(|(option, old, _)| Some(format!("{option} {}", old.as_ref()?)))
+        .collect()
 }
 
 /// Reads a build certificate: a DSSE (Dead Simple Signing Envelope) document, either bare or inside
