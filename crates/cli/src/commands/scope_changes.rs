@@ -82,7 +82,7 @@ pub(super) async fn remove(session: &Session, name: &NodeName) -> Result<(), Fai
     let scopes = lifts::fetch_scopes(session).await?;
     if let Some(current) = scopes.iter().find(|scope| scope.name == *name) {
         let lifted = lifted_from_scope(&lifts::stored(current), None);
-        lifts::confirm(session, &lifted, None)?;
+        lifts::warn(&lifted);
     }
     session.client.remove_scope(name).await?;
     note!("removed scope {name}; its nodes are unchanged");
