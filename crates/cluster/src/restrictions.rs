@@ -1,4 +1,4 @@
-//! Finds the restrictions that a change to a scope, the policy or the settings removes (R27).
+//! Finds the restrictions that a change to a scope, the policy, the settings or the repository removes (R27).
 //!
 //! The state machine records each one in the journal, and the command line names them before it
 //! sends the change. Both use these functions, so they agree.
@@ -9,12 +9,14 @@ use std::fmt;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::window::Window;
+use aegis_updates_model::releases::breaking_changes::{BreakingChange, declared};
+use aegis_updates_model::releases::repository::{Metadata, Repository};
 use aegis_updates_model::scopes::{RollbackPreference, Scope};
 use serde::{Deserialize, Serialize};
 
 use crate::state_machine::commands::{ScheduleRolls, Settings};
 
-/// A restriction that an administrator has set. The journal stores it, so its serialized names
+/// A restriction that an administrator or a publisher has set. The journal stores it, so its serialized names
 /// must not change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
@@ -42,6 +44,8 @@ pub enum Restriction {
     SnapshotApprovals { from: usize, to: Option<usize> },
     /// Automatic rolls wait, because the restored backup did not record the attempted releases.
     RestoredPolicyWait,
+    /// A signed release declares this change, which no roll may skip.
+    BreakingChange { change: BreakingChange },
 }
 
 /// Returns the restrictions of `before` that `after` lacks. `None` means that the scope is deleted.
@@ -94,6 +98,17 @@ pub fn lifted_from_settings(before: &Settings, after: &Settings) -> Vec<Restrict
     approvals.into_iter().chain(snapshot_approvals).collect()
 }
 
+/// Returns the breaking changes of `before` that the new metadata no longer declares for `product`.
+pub(crate) fn lifted_from_repository(
+    before: &Repository,
+    after: &Metadata,
+    product: &str,
+) -> Vec<Restriction> {
+    let dropped = &declared(&before.metadata, &before.product) - &declared(after, product);
+    let to_restriction = |change| Restriction::BreakingChange { change };
+    dropped.into_iter().map(to_restriction).collect()
+}
+
 impl fmt::Display for Restriction {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = |nodes: &BTreeSet<NodeName>| {
@@ -133,6 +148,7 @@ impl fmt::Display for Restriction {
                 let to = to.map_or_else(|| "a majority".to_owned(), |to| to.to_string());
                 write!(f, "required approvals of a state snapshot ({from} → {to})")
             }
+            Self::BreakingChange { change } => write!(f, "the declaration that {change}"),
             Self::RestoredPolicyWait => {
                 f.write_str("the wait of automatic rolls after the restore of an older backup")
             }

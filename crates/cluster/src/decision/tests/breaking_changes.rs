@@ -10,6 +10,7 @@ use serde_json::{Map, json};
 use super::automatic::{idle_cluster, starts_roll};
 use super::fixture::Fixture;
 use crate::advice::attention::explain;
+use crate::restrictions::lifted_from_repository;
 use crate::state_machine::commands::{Command, RollNewest};
 use crate::state_machine::refusal::Refusal;
 
@@ -158,4 +159,17 @@ fn status_suggests_the_roll_with_its_flags() {
     assert!(next.contains("1.1.5 is a hard fork"), "{next}");
     let command = &released.help[0].command;
     assert_eq!(command, "aegis-updates roll 1.2.0 --hard-fork");
+}
+
+#[test]
+fn declaration_that_new_metadata_omits_counts_as_lifted() {
+    let repository_of = |releases: &[(&str, &str)]| {
+        let fixture = declaring(releases);
+        fixture.state.repositories.get(&()).unwrap().clone()
+    };
+    let before = repository_of(&[("1.1.5", "hard_fork"), ("1.1.6", "back_up_data")]);
+    let after = repository_of(&[("1.1.6", "back_up_data"), ("1.1.7", "hard_fork")]);
+    let lifted = lifted_from_repository(&before, &after.metadata, &after.product);
+    let [lifted] = lifted.try_into().unwrap();
+    assert!(lifted.to_string().contains("1.1.5 is a hard fork"));
 }

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::update_metadata::change_facts;
 use crate::journal::fact::Fact;
+use crate::restrictions::lifted_from_repository;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::plan_start::check_no_active_plan;
@@ -58,6 +59,9 @@ impl Apply for TrustRepository {
         if current == Some(&repository) {
             return Ok(Reply::Unchanged);
         }
+        let lifted = current.map_or_else(Vec::new, |current| {
+            lifted_from_repository(current, &repository.metadata, &repository.product)
+        });
         // Keep only the revocations that this repository confirms. This lets an administrator clear
         // those from an earlier repository or a compromised member.
         let revoked = &repository.metadata.revoked;
@@ -74,6 +78,7 @@ impl Apply for TrustRepository {
         context
             .facts
             .extend(change_facts(&Metadata::default(), &repository.metadata));
+        context.record_lifted(state, lifted);
         quarantine::revoke(state, context, &repository.metadata.revoked);
         Ok(Reply::Done)
     }

@@ -9,6 +9,7 @@ use aegis_updates_model::releases::repository::Metadata;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
+use crate::restrictions::lifted_from_repository;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::quarantine;
@@ -40,6 +41,7 @@ impl Apply for UpdateMetadata {
             return Err(Refusal::MetadataTooLarge { size, limit });
         }
         let new_facts = change_facts(&repository.metadata, metadata);
+        let lifted = lifted_from_repository(repository, metadata, &repository.product);
         if let Some(repository) = state.repositories.get_mut(&()) {
             repository.metadata = metadata.clone();
         }
@@ -47,6 +49,7 @@ impl Apply for UpdateMetadata {
             versions: metadata.versions,
         });
         context.facts.extend(new_facts);
+        context.record_lifted(state, lifted);
         quarantine::revoke(state, context, &metadata.revoked);
         Ok(Reply::Done)
     }
