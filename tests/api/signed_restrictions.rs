@@ -2,24 +2,33 @@
 
 use aegis_updates_cluster::state_machine::commands::TrustRepository;
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::releases::quarantine::Revocation;
 use aegis_updates_server::control::notifier::message::message;
-use aegis_updates_testbed::in_process::fixtures::{old_binary, repository};
+use aegis_updates_testbed::in_process::fixtures::{healthy_database, old_binary, repository};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;
 
 use crate::client_rejections::{Case, plan_request};
 
-/// The nodes run 1.0.0, and 1.0.5 is a hard fork. The cluster is below version 7, so only the route
+/// Returns a cluster in which `node-1` has reported that it runs 1.0.0.
+async fn reporting_rig() -> Rig {
+    let rig = Rig::with_nodes(3).await;
+    rig.commit_report(1, healthy_database(), Report::Noticed(Notice::Changed))
+        .await;
+    rig
+}
+
+/// 1.0.5 is a hard fork. The cluster is below version 7, so only the route
 /// rejects the plan.
 pub async fn breaking_change() -> Case {
-    let rig = Rig::with_nodes(3).await;
+    let rig = reporting_rig().await;
     let mut repository = repository();
     let custom = json!({ "product": repository.product, "version": "1.0.5", "hard_fork": true });
     let file = json!({ "signed": { "targets": { "fork": { "custom": custom } } } });
     repository.metadata.files = [("targets.json".to_owned(), file.to_string())].into();
-    // The test's hosts accept unsigned releases beside a repository with this suffix.
-    repository.url += "/lax";
+    // The rig cannot verify this root, so the route takes the release from the request's URL.
+    repository.root = "forged".to_owned();
     rig.must_apply(ME, TrustRepository { repository }.into())
         .await;
     (rig, plan_request(json!({})))
@@ -27,7 +36,7 @@ pub async fn breaking_change() -> Case {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_is_notified_only_for_a_release_in_use() {
-    let rig = Rig::with_nodes(1).await;
+    let rig = reporting_rig().await;
     let mut repository = repository();
     for (sha256, version) in [(old_binary().digest, "1.0.0"), (Digest::of(b"x"), "0.9.0")] {
         let revocation = Revocation {
