@@ -167,6 +167,8 @@ async fn assert_backup_restores(transfer: impl AsyncFnOnce(&Cluster, &Cluster)) 
     .await;
     let backup = run_cli(&old_cluster, "n2", &["cluster", "backup"]).await;
     assert!(backup.status.success(), "{backup:?}");
+    let advice = String::from_utf8_lossy(&backup.stderr);
+    assert!(!advice.contains("journal verify"), "{advice}");
     let text = String::from_utf8(backup.stdout).unwrap();
     fs::write(path_to("whole"), &text).unwrap();
     fs::write(

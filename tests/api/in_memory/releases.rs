@@ -146,6 +146,7 @@ async fn trusted_repository_requires_signed_releases() {
             revoked["error"].as_str().unwrap().contains("loses writes"),
             "{revoked}"
         );
+        assert!(!revoked.to_string().contains("allow_unsigned"), "{revoked}");
         let absent = create_plan(&server, json!({ "version": "1.4.0" })).await;
         assert_eq!(
             (absent.0, &absent.1["code"]),

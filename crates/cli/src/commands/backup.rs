@@ -73,9 +73,8 @@ async fn backup(session: &Session) -> Result<Exit, Failure> {
     if let Err(error) = term::written(&header) {
         return Ok(report_write_error("the backup", &error));
     }
-    let exit = journal::export(session).await?;
-    if exit != Exit::Reached {
-        return Ok(exit);
+    if let Err(error) = journal::write_records(session).await? {
+        return Ok(report_write_error("the backup", &error));
     }
     note!(
         "backed up cluster {cluster} at snapshot epoch {epoch}; to restore it into a new cluster, \
@@ -145,7 +144,9 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     confirm::yes_no(session, &question)?;
     session.client.restore_records(&body).await?;
     note!(
-        "restored the tokens, scopes, settings, holds, labels, cache epochs and trusted release repository"
+        "restored the tokens, scopes, settings, holds, labels, cache epochs, and the trusted release \
+         repository with its update policy. Plans are not restored, so earlier updates cannot be \
+         rolled back"
     );
     if let Some(command) = unconfirmed_policy
         .and_then(confirm_command)

@@ -20,7 +20,7 @@ use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
 
 use super::journal_export::{ExportedSnapshot, verify_export};
-use crate::exit::{Exit, report_write_error};
+use crate::exit::{Exit, Failure, report_write_error};
 use crate::globals::Format;
 use crate::options::node_name;
 use crate::output;
@@ -275,25 +275,33 @@ pub(crate) fn is_transient(error: &Error) -> bool {
     }
 }
 
-/// Writes every record to stdout as JSON lines, oldest first.
-pub(crate) async fn export(session: &Session) -> CommandResult {
+async fn export(session: &Session) -> CommandResult {
+    let count = match write_records(session).await? {
+        Ok(count) => count,
+        Err(error) => return handle_write_error(&error),
+    };
+    note!("exported {count} records; verify them with `aegis-updates journal verify FILE`");
+    Ok(Exit::Reached)
+}
+
+/// Writes every record to stdout as JSON lines, oldest first, and returns their number. The inner
+/// error is a failed write.
+pub(crate) async fn write_records(session: &Session) -> Result<io::Result<usize>, Failure> {
     let (mut after, mut count) = (None, 0);
     loop {
         let params = vec![("limit", PAGE_SIZE.to_string())];
         let journal = page(session, params, after).await?;
         for record in &journal.records {
             if let Err(error) = term::written(&record.export_line()) {
-                return handle_write_error(&error);
+                return Ok(Err(error));
             }
         }
         count += journal.records.len();
         after = journal.next_cursor;
         if after.is_none() {
-            break;
+            return Ok(Ok(count));
         }
     }
-    note!("exported {count} records; verify them with `aegis-updates journal verify FILE`");
-    Ok(Exit::Reached)
 }
 
 /// Serializes a record as one line. The record was parsed from JSON, so this cannot fail.

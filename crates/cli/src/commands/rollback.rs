@@ -105,7 +105,7 @@ pub(crate) async fn rollback(
         }
         (None, None) => {
             return Err(Failure::usage(
-                "nothing to roll back: no update has changed a node yet",
+                "nothing to roll back: no update in the plan history has changed a node",
             ));
         }
         // Skip the prompt: the server rejects the request and gives the reason.
@@ -251,8 +251,9 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
     let newest = summary.newest_update.as_ref().filter(|_| plan_id.is_none());
     check_unambiguous(&summary, newest)?;
     let id = plan_id.or(newest.map(|update| update.plan.to_string()));
-    let id =
-        id.ok_or_else(|| Failure::usage("nothing to roll back: no update has changed a node yet"))?;
+    let id = id.ok_or_else(|| {
+        Failure::usage("nothing to roll back: no update in the plan history has changed a node")
+    })?;
     let Restorable { backups } = session.client.restorable_backups(&id).await?;
     let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     let nodes: Vec<&str> = backups.keys().map(NodeName::as_str).collect();

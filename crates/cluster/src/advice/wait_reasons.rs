@@ -510,26 +510,31 @@ pub(crate) fn release_available(
 pub fn revoked(
     quarantine: &Quarantine,
     nodes: &[&NodeName],
-    scheduled_rollbacks: &[(NodeName, RollbackTiming<'_>)],
+    scheduled_rollbacks: &[(&Plan, NodeName, RollbackTiming<'_>)],
 ) -> Wait {
     let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
     let verb = if names.len() == 1 { "is" } else { "are" };
     let (names, version) = (format_names(&names), &quarantine.version);
     let detail = format!("{names} {verb} running {version}, which is blocked: {quarantine}");
     let wait = Wait::new(WaitKind::NeedsPerson, "revoked", None, detail);
-    let Some((_, first_timing)) = scheduled_rollbacks.first() else {
+    let Some((update, _, first_timing)) = scheduled_rollbacks.first() else {
         return wait;
     };
     let same_time = scheduled_rollbacks
         .iter()
-        .filter(|(_, when)| when == first_timing);
-    let same_time: Vec<&str> = same_time.map(|(node, _)| node.as_str()).collect();
+        .filter(|(_, _, when)| when == first_timing);
+    let same_time: Vec<&str> = same_time.map(|(_, node, _)| node.as_str()).collect();
     let when = match first_timing {
         RollbackTiming::Immediately => "as soon as every node is healthy".to_owned(),
         RollbackTiming::Within(window) => window.describe(),
     };
+    let downtime = if update.strategy.hard_fork {
+        ". The update was a hard fork, so these nodes stop together, which causes downtime"
+    } else {
+        ""
+    };
     wait.then(format!(
-        "it will be rolled back automatically on {}: {when}",
+        "it will be rolled back automatically on {}: {when}{downtime}",
         format_names(&same_time)
     ))
 }

@@ -7,10 +7,12 @@ use std::cmp::Reverse;
 
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::gates::{BlockedGate, Gate};
 use aegis_updates_model::plans::hold::Hold;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::{Progress, Status};
+use aegis_updates_model::plans::window::Window;
 
 use super::state::State;
 use crate::journal::record::actor_name;
@@ -48,7 +50,8 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
         .required_window_time(window, remaining, has_started)
         .0;
     let begins_in = format_duration(window.begins_in_ms(now));
-    let detail = match window.left_ms(now) {
+    let left_ms = window.left_ms(now);
+    let detail = match left_ms.map(|left_ms| left_ms + adjoining_ms(state, window)) {
         Some(remaining) if remaining >= needed => return Ok(()),
         Some(remaining) => format!(
             "the update window {} closes in {}, which is too soon; it reopens in {begins_in}",
@@ -61,6 +64,20 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
         ),
     };
     Err(BlockedGate::new(Gate::Window, detail))
+}
+
+/// Returns the length of the opening that begins as the current one ends, or 0 if there is none.
+///
+/// A window of whole days, such as `sat,sun 00:00-24:00`, does not close at midnight. Below cluster
+/// version 7, each day counts separately.
+pub(crate) fn adjoining_ms(state: &State, window: &Window) -> u64 {
+    if state.head.version < Cluster::SEVENTH {
+        return 0;
+    }
+    let now = state.head.clock.wall_ms;
+    let end_ms = window.left_ms(now).map(|left_ms| now + left_ms);
+    let adjoining_ms = end_ms.and_then(|end_ms| window.left_ms(end_ms));
+    adjoining_ms.unwrap_or(0)
 }
 
 /// Returns the holds that have not expired, each with the name of its holder.

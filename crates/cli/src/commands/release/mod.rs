@@ -6,6 +6,7 @@
 
 mod inspect;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use aegis_updates_api as api;
@@ -203,10 +204,30 @@ async fn archive(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
     }
 }
 
+/// Describes what a release requires of every roll that installs or skips it.
+fn breaking_change_notes(release: &Release) -> impl Iterator<Item = String> {
+    let changes_format = release.back_up_data || release.irreversible;
+    let changes = [
+        release
+            .hard_fork
+            .then_some(("is a hard fork", "--hard-fork")),
+        changes_format.then_some(("changes the data format", "--back-up-data")),
+    ];
+    changes.into_iter().flatten().map(|(change, flag)| {
+        format!(
+            "{} {change}; a roll that skips it needs `{flag}`",
+            release.version
+        )
+    })
+}
+
 async fn list(session: &Session) -> Result<(), Failure> {
     let response: Releases = session.client.releases().await?;
     let list = &response.releases;
     output::print_rows(session.globals.output, &response, list, RELEASES);
+    for note in BTreeSet::from_iter(list.iter().flat_map(breaking_change_notes)) {
+        note!("{note}");
+    }
     for Upload { version, sha256 } in &response.uploads {
         let sha256 = sha256.short();
         if response.url.is_some() && !list.iter().any(|release| release.version == *version) {

@@ -4,6 +4,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::ClusterView;
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::version;
 use aegis_updates_model::releases::quarantine::Quarantine;
 
@@ -11,6 +12,7 @@ use super::versions::running_digests;
 use crate::advice::wait_reasons::Wait;
 use crate::advice::{mixed_versions, wait_reasons};
 use crate::decision::automatic;
+use crate::state_machine::approvals;
 use crate::state_machine::commands::release::{roll_back_revoked, roll_newest};
 use crate::state_machine::state::State;
 
@@ -23,10 +25,8 @@ pub(super) fn revoked_release_waits(state: &State, view: &ClusterView) -> Vec<Wa
             .iter()
             .filter(|(_, digest)| **digest == quarantine.sha256);
         let nodes: Vec<&NodeName> = affected.map(|(name, _)| *name).collect();
-        let scheduled_rollbacks = roll_back_revoked::pending_rollbacks(state)
-            .filter(|(_, node, _)| nodes.contains(&node));
-        let scheduled_rollbacks: Vec<_> = scheduled_rollbacks
-            .map(|(_, node, when)| (node, when))
+        let scheduled_rollbacks: Vec<_> = roll_back_revoked::pending_rollbacks(state)
+            .filter(|(_, node, _)| nodes.contains(&node))
             .collect();
         let mut wait = wait_reasons::revoked(quarantine, &nodes, &scheduled_rollbacks);
         wait.help = mixed_versions::suggest(state, &running_digests, Some(nodes.first()?));
@@ -67,6 +67,7 @@ pub(super) fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait
         && state.nodes.values().all(is_older)
         && state.active_plan().is_none()
         && !state.quarantine.contains_key(&newest.sha256)
+        && !has_pending_plan(state, newest.sha256)
         && !was_rolled_back(state, newest.sha256);
     let blockers = automatic::blockers(state, view);
     let window = repository.window.as_ref();
@@ -74,8 +75,19 @@ pub(super) fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait
         is_new.then(|| wait_reasons::release_available(&newest.version, window, &blockers))?;
     for help in &mut wait.help {
         mixed_versions::add_breaking_flags(state, newest, help);
+        if approvals::are_required(state) {
+            help.command += " --token-file FILE";
+        }
     }
     Some(wait)
+}
+
+/// Returns whether a plan for this release waits to start. That plan has a wait of its own.
+fn has_pending_plan(state: &State, release: Digest) -> bool {
+    let plans = state.plans.open();
+    let pending = plans.filter(|plan| plan.status == Status::Pending);
+    let mut releases = pending.filter_map(|plan| plan.release.as_ref());
+    releases.any(|it| it.sha256 == release)
 }
 
 /// Returns whether a rollback plan undid this release. Such a release is not advertised again, but

@@ -26,6 +26,7 @@ use crate::state_machine::commands::plan::roll_back_plan::newest_update;
 use crate::state_machine::commands::release::roll_newest;
 use crate::state_machine::commands::release::update_metadata::change_facts;
 use crate::state_machine::commands::{Command, QuarantineRelease, UpdateMetadata};
+use crate::state_machine::hold_gates::check_hold_and_window;
 
 /// Returns an idle cluster on 1.1.0 whose repository offers 1.2.0. Without a `window`, automatic
 /// plans are disabled. `daily 00:00-00:00` is always open.
@@ -519,4 +520,64 @@ fn builder_dispute_is_reported_until_quarantine() {
     assert!(is_reported(&fixture));
     fixture.commit(QuarantineRelease { sha256, version }.into());
     assert!(!is_reported(&fixture));
+}
+
+/// `NOW` is on a Wednesday.
+#[test]
+fn window_of_whole_days_stays_open_at_midnight() {
+    const DAY: u64 = 86_400_000;
+    let before_midnight = NOW.next_multiple_of(DAY) - 1_000;
+    for (version, window, is_open) in [
+        (Cluster::SEVENTH, "daily 00:00-24:00", true),
+        (Cluster::SEVENTH, "wed,thu 00:00-24:00", true),
+        (Cluster::SEVENTH, "tue,wed 00:00-24:00", false),
+        (Cluster::SEVENTH, "daily 00:01-24:00", false),
+        (Cluster::SIXTH, "daily 00:00-24:00", false),
+    ] {
+        let mut fixture = idle_cluster(Some(window));
+        fixture.state.head.version = version;
+        fixture.state.head.clock.wall_ms = before_midnight;
+        fixture.set_clocks(&[before_midnight; 3]);
+        assert_eq!(starts_roll(&fixture), is_open, "{window}");
+        fixture.plan().strategy.window = Some(window.parse().unwrap());
+        let plan = fixture.plan().clone();
+        let gate = check_hold_and_window(&fixture.state, &plan);
+        assert_eq!(gate.is_ok(), is_open, "{window}");
+    }
+}
+
+#[test]
+fn status_announces_the_downtime_of_a_revoked_hard_fork() {
+    for is_hard_fork in [true, false] {
+        let mut fixture = cluster_on_revoked_release(Some("wed 12:00-13:00"));
+        fixture.plan().strategy.hard_fork = is_hard_fork;
+        let waits = explain(&fixture.state, &fixture.view);
+        let wait = waits.iter().find(|it| it.code == "revoked").unwrap();
+        let next = wait.next.as_ref().unwrap();
+        assert_eq!(next.contains("downtime"), is_hard_fork, "{next}");
+    }
+}
+
+#[test]
+fn offer_names_the_token_and_yields_to_a_pending_plan() {
+    let offer = |fixture: &Fixture| {
+        let waits = explain(&fixture.state, &fixture.view);
+        let wait = waits.into_iter().find(|it| it.code == "released")?;
+        Some(wait.help[0].command.clone())
+    };
+    let mut fixture = idle_cluster(None);
+    assert_eq!(offer(&fixture).unwrap(), "aegis-updates roll 1.2.0");
+    fixture.state.scopes.insert(Scope {
+        name: "all".parse().unwrap(),
+        nodes: fixture.state.nodes.keys().cloned().collect(),
+        approvers: ["anna".to_owned()].into(),
+        rollback: None,
+    });
+    assert_eq!(
+        offer(&fixture).unwrap(),
+        "aegis-updates roll 1.2.0 --token-file FILE"
+    );
+    fixture.plan().status = Status::Pending;
+    fixture.plan().release.as_mut().unwrap().sha256 = Digest::of(b"newest");
+    assert_eq!(offer(&fixture), None);
 }

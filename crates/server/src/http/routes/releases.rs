@@ -251,6 +251,9 @@ impl From<trust::Error> for Problem {
             Met::Superseded { by, .. } => Kind::ReleaseRefused
                 .problem(message)
                 .help(format!("run `aegis-updates roll {by}` instead")),
+            Met::Revoked { .. } => Kind::ReleaseRefused
+                .problem(message)
+                .help("run `aegis-updates release list` to choose another release"),
             Met::Uncertified { version, .. } => {
                 let hint = "each host's certificate requirements are under [origins] in its config.toml";
                 let help = format!("run `aegis-updates release show {version}` for details; {hint}");
@@ -261,7 +264,6 @@ impl From<trust::Error> for Problem {
                 .help("correct the [origins] settings, or the files they refer to, in that host's config.toml"),
             Met::Unsigned { .. }
             | Met::VersionMismatch { .. }
-            | Met::Revoked { .. }
             | Met::UpgradeStepRequired { .. }
             | Met::PlatformMismatch { .. } => Kind::ReleaseRefused.problem(message),
             Met::Io(_)

@@ -149,11 +149,12 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         approvals: approvals::are_required(state).into(),
     };
     let (advice, strategy) = (repository.advice(release), Strategy::default());
-    // `false`: the update has not started yet.
-    let required_time = policy
-        .window
-        .as_ref()
-        .map(|window| strategy.required_window_time(window, nodes_to_update, false));
+    let required_ms = policy.window.as_ref().map_or(0, |window| {
+        // `false`: the update has not started yet.
+        let required = strategy.required_window_time(window, nodes_to_update, false);
+        let adjoining_ms = hold_gates::adjoining_ms(state, window);
+        required.0.saturating_sub(adjoining_ms)
+    });
     let mut reasons = policy.reasons(&Candidate {
         cohort: advice.and_then(|advice| advice.cohort.as_deref()),
         not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
@@ -161,7 +162,7 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         irreversible: !release.back_up_data
             && (release.irreversible || no_return::is_inherited(state, release, None)),
         approvals: 0,
-        takes_ms: required_time.map_or(0, |required_time| required_time.0),
+        takes_ms: required_ms,
         now_unix_ms: state.head.clock.wall_ms,
     });
     // Add the reasons from the cluster state: a newer release, an earlier or active plan, an
