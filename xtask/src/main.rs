@@ -83,8 +83,8 @@ Compatibility:
   upgrade  Build the released commits, and upgrade running clusters of them to this build
 
 Benchmarks:
-  measure failover|handoff|calm|away|direct|idle|sharing|rehearsal|watchers|history|page|crowd
-           Run one benchmark
+  measure NAME
+           Run one benchmark. Without a name, list them
   bench    Compare rolls, failover, writes, idle cost and growth with etcd and with
            scripted runbooks";
 

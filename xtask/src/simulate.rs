@@ -16,7 +16,7 @@ use crate::shell::{Failure, cargo, run};
 /// The simulation's package. It does not depend on RocksDB, so it needs no setup.
 pub const PACKAGE: &str = "aegis-updates-simulation";
 
-/// Cargo arguments that optimize the two crates in which the simulation spends its time.
+/// Cargo arguments that optimize the crates in which the simulation spends its time.
 pub const OPTIMIZE: [&str; 5] = [
     "--config=profile.dev.package.aegis-updates-model.opt-level=1",
     "--config=profile.dev.package.aegis-updates-cluster.opt-level=1",

@@ -19,7 +19,7 @@ use crate::commands::{
 use crate::globals::{DEFAULT_CONFIG, Globals};
 use crate::local_daemons::Target;
 
-/// Rolling updates for clustered databases
+/// Upgrade an Aegis database cluster while it serves
 #[derive(Debug, Parser)]
 #[command(name = "aegis-updates", version, disable_help_flag = true)]
 pub struct Cli {
@@ -64,10 +64,14 @@ pub enum Verb {
     /// Check or print the daemon's configuration
     #[command(subcommand)]
     Config(ConfigVerb),
-    /// Detect the database on this host and write a configuration for it
+    /// Set up this host for the database that already runs on it
     ///
-    /// The database is not restarted. Without --set-up, the node stays observe-only until `node arm`,
-    /// and a repeated run only offers to add a missing login.
+    /// Run `adopt --set-up` on the first host, and `adopt --set-up --join` on each other host. That
+    /// finds the running nodes, writes their configuration, starts the daemons and forms the
+    /// cluster. The database is not restarted.
+    ///
+    /// Without --set-up, `adopt` only writes the configuration. The node then stays observe-only
+    /// until `node arm`, and a repeated run only offers to add a missing login.
     Adopt {
         /// Configuration file to write
         #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]

@@ -26,9 +26,13 @@ pub enum Verbs {
     /// Roll a release out to the cluster, one node at a time
     ///
     /// Previews the roll, asks for confirmation, creates a plan and follows it to its end. Each
-    /// node is drained, restarted on the new release, verified and returned to rotation. The plan
-    /// runs in the daemons, so it continues if you close the terminal. Reattach with `aegis-updates
-    /// watch`.
+    /// host first rehearses the release on a copy of its Aegis data, and refuses a release that
+    /// would lose records. Each node is then drained and restarted on the release, and returns to
+    /// rotation once its health and its data have been checked. A node that fails is rolled back,
+    /// unless that would lose data.
+    ///
+    /// The plan runs in the daemons, so it continues if you close the terminal. Reattach with
+    /// `aegis-updates watch`.
     Roll(Box<RollArgs>),
     /// Restart the databases one at a time with their current settings
     ///
@@ -64,12 +68,14 @@ pub struct Release {
     /// The file is uploaded to one member, and the other hosts fetch it from there.
     #[arg(long, conflicts_with_all = ["url", "sha256"])]
     file: Option<PathBuf>,
-    /// Copy each node's data directory so that a rollback can restore it
+    /// Make a rollback restore each node's whole data directory
     ///
-    /// Use this for a release that changes the data format. Each host copies the data directory
-    /// while its database is stopped, so without reflinks the node is down for the length of the
-    /// copy. A rollback restores the copy along with the previous binary, which discards the writes
-    /// made since the update.
+    /// Use this for a release that changes the data format. The data checks copy Aegis's data even
+    /// without this option, but a rollback then keeps the writes made since the update. With it, a
+    /// rollback restores the copy along with the previous binary, which discards those writes.
+    ///
+    /// Each host copies the data directory while its database is stopped, so without reflinks the
+    /// node is down for the length of the copy.
     #[arg(long)]
     back_up_data: bool,
     /// Forbid rollback once the first node restarts on this release

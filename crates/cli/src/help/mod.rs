@@ -74,7 +74,8 @@ pub fn command(detail: Detail) -> Command {
         heading(&root, "Global options"),
     );
     let epilogue = format!(
-        "{}\n\nRun `aegis-updates COMMAND --help` for a command's options and examples.",
+        "{}\n\nTo start, run `aegis-updates adopt --set-up` as root on a host where Aegis runs.\n\
+         Run `aegis-updates COMMAND --help` for a command's options and examples.",
         exit::HELP
     );
     root.help_template(template).after_help(epilogue)
