@@ -98,7 +98,7 @@ pub(crate) fn prune_plans(state: &mut State, should_keep: impl Fn(&Plan) -> bool
 pub fn unconfirmed_policy(state: &State) -> Option<Reason> {
     state.head.is_policy_unconfirmed.then(|| Reason::Refused {
         code: POLICY_UNCONFIRMED,
-        detail: "automatic rolls wait until `aegis-updates policy set` is repeated, because the \
+        detail: "automatic rolls wait until `policy set` is repeated, because the \
                  restored backup is too old to carry over the rejected releases"
             .to_owned(),
     })
