@@ -23,7 +23,7 @@ const SOURCES: [&str; 8] = [
 const ELSEWHERE: &str = "
     .aegis-updates-copy.json .root.json breach_incidents.json consent.json database.credentials
     ecosystem.config.json graph_store.json kv_store.json process.json rbac.json rpc.sock
-    settings.json users.json
+    settings.json snapshot.json targets.json users.json
 ";
 
 /// Appends each file name in the string literals below `path`, with its source file. Skips tests.
