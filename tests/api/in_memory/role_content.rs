@@ -64,6 +64,7 @@ fn documented_roles(route: &Route) -> &'static [Role] {
         }
         (_, ["tokens" | "records", ..])
         | (true, ["plans", _, "overrides", _] | ["scopes", _] | ["roots" | "releases"])
+        | (true, ["scopes", _, "nodes"])
         | (true, ["cluster" | "epochs" | "journal" | "policies", ..]) => &[Admin],
         (_, ["artifacts", _] | ["nodes", _, "logs" | "copies"])
         | (true, ["plan" | "execute" | "plans" | "nodes" | "holds", ..])
