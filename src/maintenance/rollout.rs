@@ -7,7 +7,7 @@ use aegis_updates_api::scopes::{ScopeResponse, SelectNodes};
 use aegis_updates_api::upgrades::{UpgradeProgress, open_plans};
 pub use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
 pub use aegis_updates_model::base::failure::Class as FailureClass;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::{PlanId, ScopeName};
 use aegis_updates_model::plans::strategy::OnNodeFailure;
 pub use aegis_updates_model::scopes::RollbackPreference;
 
@@ -61,7 +61,7 @@ impl MaintenanceService {
             ActivationScope::Named(name) => {
                 let unknown =
                     |_| Error::new("unknown_scope", format!("scope {name} does not exist"));
-                selection.scope = Some(name.parse::<NodeName>().map_err(unknown)?);
+                selection.scope = Some(name.parse::<ScopeName>().map_err(unknown)?);
             }
         }
         let ScopeResponse { scope, .. } = self.client()?.selection_status(&selection).await?;

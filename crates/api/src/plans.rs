@@ -13,7 +13,7 @@ use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::{NodeName, PlanId, ScopeName};
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::fleet::label::Label;
 use aegis_updates_model::plans::deadlines::Deadlines;
@@ -64,7 +64,7 @@ pub struct CreatePlan {
     /// The nodes to act on. Defaults to every node that is registered when the plan is executed.
     pub nodes: Option<Vec<NodeRef>>,
     /// Select the nodes of this scope instead of `nodes`.
-    pub scope: Option<NodeName>,
+    pub scope: Option<ScopeName>,
     /// Restrict the selection to nodes that currently have all of these labels.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub labels: Vec<Label>,

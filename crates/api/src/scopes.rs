@@ -12,7 +12,7 @@ use aegis_updates_cluster::state_machine::scope_status::{
 };
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::{NodeName, PlanId, ScopeName};
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::plan;
 use aegis_updates_model::plans::plan::Plan;
@@ -29,7 +29,7 @@ use super::journal::Record;
 #[serde(deny_unknown_fields)]
 pub struct SelectNodes {
     /// The name of a scope.
-    pub scope: Option<NodeName>,
+    pub scope: Option<ScopeName>,
     /// The names of nodes.
     pub nodes: Option<Vec<String>>,
 }
@@ -90,7 +90,7 @@ pub struct Partitions {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Scope {
-    pub name: NodeName,
+    pub name: ScopeName,
     pub kind: ScopeKind,
     pub nodes: BTreeSet<NodeName>,
     pub approvers: BTreeSet<String>,

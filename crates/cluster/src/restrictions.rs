@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::window::Window;
 use aegis_updates_model::releases::breaking_changes::{BreakingChange, declared};
@@ -24,13 +24,13 @@ use crate::state_machine::commands::{ScheduleRolls, Settings};
 pub enum Restriction {
     /// The scope requires this approver for an update of `nodes`.
     ScopeApprover {
-        scope: NodeName,
+        scope: ScopeName,
         approver: String,
         nodes: BTreeSet<NodeName>,
     },
     /// The scope sets this rollback policy for `nodes`.
     ScopeRollback {
-        scope: NodeName,
+        scope: ScopeName,
         rollback: RollbackPreference,
         nodes: BTreeSet<NodeName>,
     },

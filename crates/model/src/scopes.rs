@@ -7,12 +7,12 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::base::ids::NodeName;
+use crate::base::ids::{NodeName, ScopeName};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
     /// Has the same syntax as a node name.
-    pub name: NodeName,
+    pub name: ScopeName,
     /// Includes removed nodes, so that one that joins again needs the same approvals.
     pub nodes: BTreeSet<NodeName>,
     /// The IDs of the tokens that must all approve a plan for these nodes. No other token can

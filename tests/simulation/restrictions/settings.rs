@@ -6,7 +6,7 @@ use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::restrictions::Restriction;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::test_log::name;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::plans::window;
 use aegis_updates_model::scopes::{self, RollbackPreference};
 
@@ -94,7 +94,7 @@ pub fn node_of(node: &NodeName) -> Node {
     NODES.into_iter().find(|it| name(*it) == *node).unwrap()
 }
 
-fn scope_approver(scope: &NodeName, nodes: &BTreeSet<NodeName>, approver: &str) -> Vec<Setting> {
+fn scope_approver(scope: &ScopeName, nodes: &BTreeSet<NodeName>, approver: &str) -> Vec<Setting> {
     let scope = find(SCOPES, scope.as_str());
     let approver = find(APPROVERS, approver);
     let setting = |node| Setting::ScopeApprover(scope, node_of(node), approver);
@@ -102,7 +102,7 @@ fn scope_approver(scope: &NodeName, nodes: &BTreeSet<NodeName>, approver: &str) 
 }
 
 fn scope_rollback(
-    scope: &NodeName,
+    scope: &ScopeName,
     nodes: &BTreeSet<NodeName>,
     rollback: RollbackPreference,
 ) -> Vec<Setting> {

@@ -2,7 +2,7 @@
 
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::CreatePlan;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::ScopeName;
 use aegis_updates_model::fleet::label::Label;
 use aegis_updates_model::plans::spec::Kind;
 use clap::Args;
@@ -16,7 +16,7 @@ pub(crate) struct NodeSelector {
     nodes: Option<Vec<String>>,
     /// Select the nodes of this scope
     #[arg(long, conflicts_with = "nodes", value_name = "NAME")]
-    pub scope: Option<NodeName>,
+    pub scope: Option<ScopeName>,
     /// Select nodes that have all these labels, such as role=replica,zone=east
     #[arg(long, value_delimiter = ',', value_name = "KEY=VALUE")]
     labels: Vec<Label>,

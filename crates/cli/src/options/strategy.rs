@@ -6,7 +6,7 @@
 use std::sync::LazyLock;
 
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::HookName;
 use aegis_updates_model::plans::deadlines::InFlight;
 use aegis_updates_model::plans::max_unavailable::AtOnce;
 use aegis_updates_model::plans::strategy::{
@@ -80,7 +80,7 @@ pub(crate) struct StrategyArgs {
     ///
     /// Each host defines the hook under `hooks.named.NAME` in its config.toml.
     #[arg(long = "hook", value_name = "NAME", hide = true)]
-    hooks: Vec<NodeName>,
+    hooks: Vec<HookName>,
     #[command(flatten)]
     deadlines: DeadlineArgs,
     /// Treat a host as unreachable after this long without contact (a hard fork waits only 20s

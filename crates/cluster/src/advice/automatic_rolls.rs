@@ -1,6 +1,6 @@
 //! Explains what keeps a cluster with an update window from rolling any release automatically.
 
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::ScopeName;
 use aegis_updates_model::plans::strategy::Strategy;
 
 use crate::policy::Reason;
@@ -15,7 +15,7 @@ pub enum Obstacle {
     #[error("the cluster requires approvals, and an automatic roll has none")]
     ClusterApprovals,
     #[error("scope {0} has approvers, and an automatic roll includes its nodes")]
-    ScopeApprovers(NodeName),
+    ScopeApprovers(ScopeName),
     #[error("{0}")]
     Other(Reason),
 }

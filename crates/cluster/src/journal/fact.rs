@@ -14,7 +14,9 @@ use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::ids::{Generation, MemberId, NodeName, PlanId, SnapshotId};
+use aegis_updates_model::base::ids::{
+    Generation, MemberId, NodeName, PlanId, ScopeName, SnapshotId,
+};
 use aegis_updates_model::base::version;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::ca_rotation::Phase;
@@ -188,12 +190,12 @@ say!("{node} is labelled {}", labels.join(", "))
         about () => say!("the hold by {} was released", of.join(" and "));
     /// A scope was created or changed.
     ScopeKept {
-        scope: NodeName,
+        scope: ScopeName,
         nodes: BTreeSet<NodeName>,
         approvers: BTreeSet<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")] rollback: Option<RollbackPreference>
     } about () => Some(describe_scope(scope, nodes, approvers, *rollback));
-    ScopeDropped { scope: NodeName }
+    ScopeDropped { scope: ScopeName }
         about () => say!("scope {scope} was removed");
     /// Follows the fact of the change that removed the restriction. From cluster version 7.
     RestrictionLifted { restriction: Restriction }

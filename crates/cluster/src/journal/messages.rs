@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::base::duration::format_duration;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::fleet::ca_rotation::Phase;
@@ -51,7 +51,7 @@ pub fn detail_suffix(detail: &Option<String>) -> String {
 }
 
 pub(crate) fn describe_scope(
-    scope: &NodeName,
+    scope: &ScopeName,
     nodes: &BTreeSet<NodeName>,
     approvers: &BTreeSet<String>,
     rollback: Option<RollbackPreference>,

@@ -12,7 +12,7 @@
 //! `Live` means active, `Heard` reachable, `Maker` creator and `TookBack` rolled back.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_model::base::ids::{NodeName, PlanId, ScopeName, SnapshotId};
 use aegis_updates_model::base::version;
 use aegis_updates_model::plans::gates::{BlockedGate, Gate};
 use aegis_updates_model::releases::breaking_changes::{BreakingChange, MissingFlags};
@@ -309,7 +309,7 @@ refusals! {
     HeldByOthers { by: Vec<String> } = "held_by_others", Conflict, Client,
         "ask them to release their holds, or run `aegis-updates cluster release-hold --of NAME` (or --all)";
     #[error("scope {scope} not found")]
-    UnknownScope { scope: NodeName } = "unknown_scope", NotFound, Client,
+    UnknownScope { scope: ScopeName } = "unknown_scope", NotFound, Client,
         "run `aegis-updates scope list` to list the scopes";
     #[error("`{id}` is not a token with an approval key")]
     NoApproverToken { id: String } = "no_approver_token", Unprocessable, Client,

@@ -3,8 +3,6 @@
 //! Hooks are commands that run when the node is drained or returns to rotation, when a database
 //! backup must be restored, or when a plan names them. Checks decide whether a new release works on
 //! this host. The file is read again for each use.
-//!
-//! Hook names follow the same rules as node names, so they use the type `NodeName`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -17,7 +15,7 @@ use aegis_updates_host_os::process::subprocess;
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::HookName;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind, Restore};
 use serde::{Deserialize, Serialize};
@@ -56,7 +54,7 @@ pub struct Hooks {
     pub restore: Vec<String>,
     /// Hooks that run only for plans that name them.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub named: BTreeMap<NodeName, NamedHook>,
+    pub named: BTreeMap<HookName, NamedHook>,
 }
 
 /// The commands for `roll --hook NAME`. Both must be idempotent, because they may run again after a
@@ -205,7 +203,7 @@ impl HookRunner {
 
     /// Checks that the plan's named hooks are defined, before the node is changed. Also resets the
     /// `after` hooks for the new update.
-    pub(crate) async fn require_named(&self, names: &[NodeName]) -> Result<(), Failure> {
+    pub(crate) async fn require_named(&self, names: &[HookName]) -> Result<(), Failure> {
         *self.after_hooks_done.locked() = false;
         self.resolve_named(names).await.map(drop)
     }
@@ -213,7 +211,7 @@ impl HookRunner {
     /// Runs one phase of each named hook in order, and stops at the first failure.
     pub(crate) async fn run_named(
         &self,
-        names: &[NodeName],
+        names: &[HookName],
         phase: HookPhase,
     ) -> Result<(), Failure> {
         for (name, named) in self.resolve_named(names).await? {
@@ -233,8 +231,8 @@ impl HookRunner {
     /// Looks up the named hooks in the configuration. Fails if one is not defined.
     async fn resolve_named(
         &self,
-        names: &[NodeName],
-    ) -> Result<Vec<(NodeName, NamedHook)>, Failure> {
+        names: &[HookName],
+    ) -> Result<Vec<(HookName, NamedHook)>, Failure> {
         if names.is_empty() {
             return Ok(Vec::new());
         }
@@ -321,7 +319,7 @@ impl Executor {
     /// Runs the plan's `after` hooks once, and then this host's checks of the new release.
     pub(super) async fn check(
         &self,
-        hooks: &[NodeName],
+        hooks: &[HookName],
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         if !*self.hook_runner.after_hooks_done.locked() {
@@ -385,7 +383,7 @@ mod tests {
                 .to_vec(),
             after: vec!["/bin/false".to_owned()],
         };
-        let names: Vec<NodeName> = vec!["migrate".parse().unwrap()];
+        let names: Vec<HookName> = vec!["migrate".parse().unwrap()];
         let hooks = Hooks {
             named: [(names[0].clone(), named)].into(),
             ..Hooks::default()

@@ -37,7 +37,7 @@ use std::time::Duration;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::{HookName, PlanId};
 use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
@@ -205,7 +205,7 @@ impl Executor {
     /// hooks, the handover of in-flight work and a data-directory copy.
     async fn check_capabilities(
         &self,
-        hooks: &[NodeName],
+        hooks: &[HookName],
         hands_over_work: bool,
         copy_data: bool,
     ) -> Result<(), Failure> {

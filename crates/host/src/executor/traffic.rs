@@ -12,7 +12,7 @@ use aegis_updates_host_os::process::idle::{idle_clients, recent_senders, running
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::HookName;
 use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -51,7 +51,7 @@ impl Executor {
     /// plan's `before` hooks.
     pub(super) async fn drain(
         &self,
-        hooks: &[NodeName],
+        hooks: &[HookName],
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         self.require_handover(time_limit).await?;

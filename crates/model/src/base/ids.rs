@@ -1,5 +1,5 @@
-//! Identifiers of nodes, members, plans and state snapshots, and the `Generation` that orders the
-//! work assigned to a node. A name is validated once, when it is parsed.
+//! Identifiers of nodes, hooks, scopes, members, plans and state snapshots, and the `Generation`
+//! that orders the work assigned to a node. A name is validated once, when it is parsed.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -13,9 +13,20 @@ use super::limits::NAME_LENGTH_MAX;
 use super::text::{described_as_text, serde_as_text};
 
 /// The name of a database node and of the Raft member on its host: `[a-z0-9][a-z0-9-]{0,62}`.
-/// Labels, hooks and scopes use this type for their names too.
+/// Labels use this type for their names too.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct NodeName(Arc<str>);
+
+/// The name of a hook that a host's configuration defines and a plan can run. It has the syntax of
+/// a node name.
+///
+/// This is an alias because the released library and the OpenAPI schema give hook names the type
+/// `NodeName`. The compiler therefore does not distinguish the two.
+pub type HookName = NodeName;
+
+/// The name of a scope. It has the syntax of a node name, and is an alias for the same reason as
+/// [`HookName`].
+pub type ScopeName = NodeName;
 
 /// A parse error for a name or an ID. Holds the first 80 characters of the rejected text.
 #[derive(Debug, Clone, PartialEq, Eq)]

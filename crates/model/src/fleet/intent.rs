@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::base::digest::Digest;
-use crate::base::ids::{Generation, NodeName, PlanId};
+use crate::base::ids::{Generation, HookName, NodeName, PlanId};
 use crate::base::shared::sorted_lookup;
 use crate::plans::data_policy::DataPolicy;
 use crate::plans::deadlines::Deadlines;
@@ -36,7 +36,7 @@ pub struct Intent {
     pub restart: bool,
     /// The names of the hooks to run, as defined in the host's configuration file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub hooks: Vec<NodeName>,
+    pub hooks: Vec<HookName>,
     /// The name of the database backup to restore before the target starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "restore")]

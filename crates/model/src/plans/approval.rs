@@ -9,7 +9,7 @@ use super::data_policy::DataPolicy;
 use super::origins::archive_digest;
 use super::spec::{Kind, Release};
 use crate::base::base64::Base64;
-use crate::base::ids::{NodeName, PlanId};
+use crate::base::ids::{HookName, PlanId};
 
 /// One operator's approval, as stored in the plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,7 +54,7 @@ pub fn maintenance_statement(
     plan: PlanId,
     revision: u64,
     kind: Kind,
-    hooks: &[NodeName],
+    hooks: &[HookName],
     data: Option<&DataPolicy>,
 ) -> String {
     let action = match kind {

@@ -12,7 +12,7 @@ use super::estimate::{self, Pace};
 use super::max_unavailable::AtOnce;
 use super::window::Window;
 use crate::base::duration::Millis;
-use crate::base::ids::NodeName;
+use crate::base::ids::HookName;
 use crate::base::limits::{ROLLBACK_NOTICE, UNREACHABLE_AFTER};
 use crate::base::quorum_math::majority;
 
@@ -53,7 +53,7 @@ pub struct Strategy {
     pub snapshot: bool,
     /// The named hooks to run, as defined in each host's configuration file. A hook runs before the
     /// database stops and after it is serving again.
-    pub hooks: Vec<NodeName>,
+    pub hooks: Vec<HookName>,
     pub deadlines: Deadlines,
     /// How long a host may go without reporting before `on_unreachable` applies.
     pub unreachable_after: Millis,

@@ -7,7 +7,7 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::{HookName, PlanId};
 use aegis_updates_model::fleet::intent::Permit;
 use aegis_updates_model::fleet::observation::Observation;
 use aegis_updates_model::plans::spec::Binary;
@@ -59,7 +59,7 @@ pub enum Effect {
         hands_over_work: bool,
         /// Also check that the host's configuration defines these hooks.
         #[serde(default)]
-        hooks: Vec<NodeName>,
+        hooks: Vec<HookName>,
         timeout: Millis,
     },
     /// Checks that the binary is among the saved binaries and matches its digest.
@@ -72,7 +72,7 @@ pub enum Effect {
     /// Drains the database through its adapter, then runs the configured drain hooks.
     Drain {
         #[serde(default)]
-        hooks: Vec<NodeName>,
+        hooks: Vec<HookName>,
         timeout: Millis,
     },
     /// Waits until no client connections remain. Fails with `TimedOut` after the timeout.
@@ -149,7 +149,7 @@ pub enum Effect {
     /// result.
     Check {
         #[serde(default)]
-        hooks: Vec<NodeName>,
+        hooks: Vec<HookName>,
         timeout: Millis,
     },
 }

@@ -7,7 +7,7 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::HookName;
 use aegis_updates_model::fleet::intent::{Goal, PermitKind};
 use aegis_updates_model::fleet::observation::{IntentResult, Report};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
@@ -352,7 +352,7 @@ impl Work {
     }
 
     /// Returns the hooks to run. A rollback runs none, so that a broken hook cannot block it.
-    pub fn hooks(&self) -> Vec<NodeName> {
+    pub fn hooks(&self) -> Vec<HookName> {
         if self.is_rollback() {
             Vec::new()
         } else {

@@ -9,7 +9,7 @@ use aegis_updates_api::PREFIX;
 use aegis_updates_api::problem::Problem;
 use aegis_updates_api::schema::{CacheKey, Holder, Version};
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_model::base::ids::{NodeName, PlanId, ScopeName, SnapshotId};
 use aegis_updates_model::base::limits::REASON_LENGTH_MAX;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::plans::gates::Gate;
@@ -46,7 +46,7 @@ const PATH_PARAMETERS: [(&str, SchemaRef); 11] = [
     ("token", SchemaRef::of::<NodeName>()),
     ("release", SchemaRef::of::<Version>()),
     ("sha256", SchemaRef::of::<Digest>()),
-    ("scope", SchemaRef::of::<NodeName>()),
+    ("scope", SchemaRef::of::<ScopeName>()),
     ("snapshot", SchemaRef::of::<SnapshotId>()),
     ("hold", SchemaRef::of::<Holder>()),
     ("key", SchemaRef::of::<CacheKey>()),

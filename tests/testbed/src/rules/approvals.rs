@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::base64::Base64;
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::{NodeName, PlanId, ScopeName};
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::releases::certificate::verify_signature;
 
@@ -23,7 +23,7 @@ struct ApprovalState<'a> {
     /// The public key of each unrevoked token that has one, by token ID.
     keys: BTreeMap<&'a str, &'a Base64>,
     /// The nodes and the approvers of each scope, by scope name.
-    scopes: BTreeMap<&'a NodeName, (&'a BTreeSet<NodeName>, &'a BTreeSet<String>)>,
+    scopes: BTreeMap<&'a ScopeName, (&'a BTreeSet<NodeName>, &'a BTreeSet<String>)>,
     /// The author and revision of each update plan.
     updates: BTreeMap<PlanId, (&'a str, u64)>,
     approvals: Vec<&'a Fact>,

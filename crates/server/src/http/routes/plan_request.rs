@@ -10,7 +10,7 @@ use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::validation::check_request;
 use aegis_updates_cluster::state_machine::{approvals, breaking_changes, no_return};
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::limits::{HARD_FORK_UNREACHABLE_AFTER, NODES_MAX};
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::base::version::Cluster;
@@ -259,7 +259,7 @@ async fn select_nodes(
     Ok(Some(labelled))
 }
 
-fn scope_nodes(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Problem> {
+fn scope_nodes(state: &State, scope: &ScopeName) -> Result<BTreeSet<NodeName>, Problem> {
     let stored_scope = state.scopes.get(scope);
     let unknown = || Refusal::UnknownScope {
         scope: scope.clone(),

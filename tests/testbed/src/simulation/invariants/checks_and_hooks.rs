@@ -6,7 +6,7 @@
 //! explicit failure, never by giving no result. Hooks never run during a rollback. A serving
 //! database whose hook failed is not stopped.
 
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::HookName;
 use aegis_updates_model::fleet::observation::IntentResult;
 
 /// The outcome of one run of a host's checks.
@@ -41,8 +41,8 @@ pub fn check_result(result: &IntentResult, checked: Option<CheckOutcome>) -> Res
 
 /// Checks that a host runs exactly the configured hooks for an update, and none for a rollback.
 pub fn check_hooks(
-    executed: &[NodeName],
-    configured: &[NodeName],
+    executed: &[HookName],
+    configured: &[HookName],
     is_rollback: bool,
 ) -> Result<(), String> {
     let expected = if is_rollback { &[] } else { configured };

@@ -11,7 +11,7 @@ use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
+use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId, ScopeName, SnapshotId};
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::Status;
@@ -48,7 +48,7 @@ pub struct CommandHistory {
     pub tokens: BTreeMap<String, TokenHistory>,
     pub approvals_needed: usize,
     /// Named groups of nodes, by scope name.
-    pub scopes: BTreeMap<NodeName, Scope>,
+    pub scopes: BTreeMap<ScopeName, Scope>,
     /// The author of each plan: the token that created it or last changed its release file.
     pub authors: BTreeMap<PlanId, String>,
     /// The digest of the release that each update installs.

@@ -10,7 +10,7 @@ use aegis_updates_cluster::state_machine::commands::{
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::plans::approval::statement;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::scopes::RollbackPreference::{Automatic, Manual};
@@ -219,6 +219,6 @@ fn token(user: &str, role: Role) -> Command {
     })
 }
 
-fn scope_name(number: usize) -> NodeName {
+fn scope_name(number: usize) -> ScopeName {
     ["east", "west"][number].parse().unwrap()
 }

@@ -5,7 +5,7 @@
 //! stored in `self.truth` with the generation, so that the invariant checks can compare it with
 //! what the host does next.
 
-use aegis_updates_model::base::ids::{MemberId, NodeName};
+use aegis_updates_model::base::ids::{HookName, MemberId};
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
 
@@ -18,7 +18,7 @@ impl World {
     pub fn run_pre_stop_hooks(
         &mut self,
         id: MemberId,
-        hooks: &[NodeName],
+        hooks: &[HookName],
     ) -> Result<EffectOutput, Failure> {
         self.check_hook_list(id, hooks);
         let fails = !hooks.is_empty() && self.in_fault_phase() && self.actor_random.percent(4);
@@ -38,7 +38,7 @@ impl World {
     pub fn run_host_checks(
         &mut self,
         id: MemberId,
-        hooks: &[NodeName],
+        hooks: &[HookName],
     ) -> Result<EffectOutput, Failure> {
         self.check_hook_list(id, hooks);
         let fails_once = self.in_fault_phase() && self.random.percent(20);
@@ -69,7 +69,7 @@ impl World {
     }
 
     /// Checks that the host runs the hooks that the plan and its direction require.
-    fn check_hook_list(&mut self, id: MemberId, hooks: &[NodeName]) {
+    fn check_hook_list(&mut self, id: MemberId, hooks: &[HookName]) {
         let Some(work) = &self.member(id).agent.disk.work else {
             return;
         };

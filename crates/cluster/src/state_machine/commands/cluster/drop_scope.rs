@@ -1,6 +1,6 @@
 //! Deletes a scope. Its approvers and rollback preference no longer apply to those nodes.
 
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::ScopeName;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
@@ -12,7 +12,7 @@ use crate::state_machine::state::{Reply, State};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DropScope {
-    pub name: NodeName,
+    pub name: ScopeName,
 }
 
 impl Apply for DropScope {

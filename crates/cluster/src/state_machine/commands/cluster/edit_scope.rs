@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::scopes::Scope;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use crate::state_machine::state::{Reply, State};
 /// Unlike reading a scope and replacing it, this cannot undo another administrator's change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EditScope {
-    pub name: NodeName,
+    pub name: ScopeName,
     pub add: BTreeSet<NodeName>,
     /// May name a node that has left the cluster. A node that is also in `add` is removed.
     pub remove: BTreeSet<NodeName>,
