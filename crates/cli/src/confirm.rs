@@ -6,8 +6,15 @@ use std::io::{IsTerminal as _, Write as _};
 use aegis_updates_api::cluster::Cluster;
 
 use crate::exit::Failure;
+use crate::globals::Format;
 use crate::output::term::note;
 use crate::session::Session;
+
+pub(crate) fn is_interactive(session: &Session) -> bool {
+    !session.globals.yes
+        && session.globals.output == Format::Table
+        && std::io::stdin().is_terminal()
+}
 
 /// Asks a yes/no question. Returns an error unless the user answers yes.
 pub(crate) fn yes_no(session: &Session, question: &str) -> Result<(), Failure> {

@@ -4,6 +4,9 @@
 //! `plan` or `node`, has a module in `commands` that defines its `clap` types, sends its requests
 //! and prints the responses. The doc comments on the `clap` types are the text of `--help`.
 //!
+//! The code that commands share does not import `commands`. `plan_flow` previews, confirms and starts
+//! a plan, `follow` follows it, and `output` formats the responses.
+//!
 //! The enums named `…Verb` and `Verbs` are the `clap` subcommands.
 //!
 //! Plans (updates, restarts, drains and rollbacks) run in the daemons. A command such as `roll`
@@ -21,10 +24,17 @@ pub mod commands;
 mod confirm;
 pub mod exit;
 mod exit_code;
+mod follow;
 mod globals;
+mod journal_pages;
+mod lifts;
 mod options;
 mod parse;
+mod plan_control;
+mod plan_flow;
+mod plan_lookup;
 mod session;
+mod upload;
 
 mod endpoint;
 pub mod help;

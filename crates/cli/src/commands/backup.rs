@@ -21,9 +21,10 @@ use clap::Subcommand;
 use tempfile::NamedTempFile;
 
 use super::journal_export::{BackupHeader, verify_export};
-use super::{export_lines, journal, lifts, snapshot};
+use super::{export_lines, journal, snapshot};
 use crate::confirm;
 use crate::exit::{Exit, Failure, report_write_error};
+use crate::lifts;
 use crate::output::term;
 use crate::output::term::note;
 use crate::session::Session;

@@ -10,10 +10,11 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::plans::gates::Gate;
 use tokio::time::{Instant, sleep};
 
+use super::drain;
 use super::journal::is_transient;
-use super::{drain, plan_prompt};
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
+use crate::plan_flow::prompt;
 use crate::session::{CommandResult, Session};
 
 /// Interval between checks with `--wait`. A safety check passes within seconds of its condition
@@ -96,6 +97,6 @@ async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>
     );
     let mut preview: Preview = session.client.preview_plan(&body).await?;
     preview.blocked.retain(|blocked| blocked.gate != Gate::Hold);
-    let blockers = plan_prompt::blocking_reasons(&preview);
+    let blockers = prompt::blocking_reasons(&preview);
     Ok((!blockers.is_empty()).then(|| blockers.join("\n  ")))
 }

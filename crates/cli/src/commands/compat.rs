@@ -11,9 +11,9 @@ use aegis_updates_api::plans::{ExplainedWait, Explanation};
 use aegis_updates_api::summary::Summary;
 use serde_json::{Value, json};
 
-use super::plan;
 use crate::exit::Failure;
 use crate::output;
+use crate::plan_lookup::active_or_newest;
 use crate::session::Session;
 
 /// Returns the summary with the current `plan`, and with the fields of `node list` in each node.
@@ -56,7 +56,7 @@ pub async fn explain(session: &Session, summary: &Summary) -> Value {
 
 async fn current_plan(session: &Session) -> Result<(Cluster, Option<Plan>), Failure> {
     let cluster: Cluster = session.client.cluster().await?;
-    let plan = plan::active_or_newest(session, &cluster).await?;
+    let plan = active_or_newest(session, &cluster).await?;
     Ok((cluster, plan))
 }
 

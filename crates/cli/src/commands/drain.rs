@@ -7,24 +7,23 @@ use aegis_updates_api::client::Error;
 use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::nodes::Undrain;
-use aegis_updates_api::plan::{Plan, PlanNode, PlanStatus};
+use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_model::base::duration::{Millis, format_duration};
-use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::spec::Kind;
 use clap::Args;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use super::plan_flow::run_plan;
-use super::plan_prompt::{blocking_reasons, with_warnings};
-use super::status::{WIDTH, wrapped};
-use super::{plan, watch};
 use crate::exit::{Exit, Failure};
-use crate::options::data_policy::notes;
+use crate::follow::watch;
 use crate::options::node_name;
 use crate::options::strategy::StrategyArgs;
 use crate::output::term::note;
+use crate::output::wrap::with_warnings;
+use crate::plan_flow::prompt::blocking_reasons;
+use crate::plan_flow::run::run_plan;
+use crate::plan_lookup::active_or_newest;
 use crate::session::{CommandResult, Session};
 
 /// Interval between attempts with `--wait`.
@@ -115,7 +114,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
 /// Returns whether the current plan is a drain of this node that has not ended.
 async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
     let cluster = session.client.cluster().await?;
-    let current = plan::active_or_newest(session, &cluster).await?;
+    let current = active_or_newest(session, &cluster).await?;
     let drain = current.filter(|plan| plan.kind == Kind::Drain && plan.ended_at.is_none());
     Ok(drain.is_some_and(|plan| {
         plan.nodes
@@ -149,61 +148,4 @@ fn describe_preview(preview: &Preview, node: &str, duration: Millis) -> Result<S
 pub async fn undrain(session: &Session, node: &str) -> CommandResult {
     let request = session.client.undrain_node(node);
     watch::post_and_watch(session, request, |_| PlanStatus::Completed).await
-}
-
-/// Renders the message that the node is drained, with what a reboot keeps and loses.
-pub(crate) fn drained_report(plan: &Plan) -> Vec<String> {
-    let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
-    let (names, remaining) = (
-        names.join(", "),
-        format_duration(plan.returns_in_ms.unwrap_or_default()),
-    );
-    let is_running = plan.nodes.iter().all(|node| node.healthy == Some(true));
-    let database = if is_running {
-        "still running"
-    } else {
-        "not healthy"
-    };
-    let outlooks = plan.nodes.iter().filter_map(PlanNode::effective_outlook);
-    let advice = reboot_advice(outlooks.max());
-    let headline = format!("{names} is drained and its database is {database}. {advice}");
-    let mut lines = wrapped(&headline, WIDTH, "");
-    lines.extend(notes(plan));
-    lines.extend([
-        format!("It returns to rotation automatically in {remaining}. To return it sooner, run:"),
-        format!("    aegis-updates node undrain {names}"),
-    ]);
-    lines
-}
-
-/// Recommends a reboot only if the host confirmed an export and named no loss. A daemon of an
-/// earlier release reports neither.
-fn reboot_advice(outlook: Option<Outlook>) -> &'static str {
-    match outlook {
-        Some(Outlook::RebootMayLoseData) => "A reboot can still lose data.",
-        Some(Outlook::RebootKeepsData) => "You can reboot the host now.",
-        _ => {
-            "Its daemon reported no export, so a reboot may lose whatever the database holds only in \
-             memory. For Aegis, that includes the secrets and the shield's settings, and the node also \
-             misses the SQL writes that its peers accept meanwhile."
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Outlook, reboot_advice};
-
-    #[test]
-    fn reboot_is_recommended_only_after_an_export_without_a_loss() {
-        assert!(reboot_advice(None).contains("a reboot may lose"));
-        assert_eq!(
-            reboot_advice(Some(Outlook::RebootKeepsData)),
-            "You can reboot the host now."
-        );
-        assert_eq!(
-            reboot_advice(Some(Outlook::RebootMayLoseData)),
-            "A reboot can still lose data."
-        );
-    }
 }

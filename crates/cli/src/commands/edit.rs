@@ -12,13 +12,15 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
-use super::plan;
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::options::strategy::DeadlineArgs;
 use crate::output;
 use crate::output::Column;
+use crate::output::plan::print_write_response;
 use crate::output::term::note;
+use crate::plan_control::print_outcome;
+use crate::plan_lookup::resolve_id;
 use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Args)]
@@ -81,7 +83,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
             "nothing to edit: specify a change, such as `--url URL` or `--verify-deadline 10m`";
         return Err(Failure::usage(message));
     }
-    let id = plan::resolve_id(session, args.plan).await?;
+    let id = resolve_id(session, args.plan).await?;
     // Note the current revision, to detect whether the request adds an edit.
     let before: Revisions = session.client.plan_revisions(&id).await?;
     let response: PlanWriteResponse = session.client.edit_plan(&id, &body).await?;
@@ -96,10 +98,10 @@ pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
         // Print a pending plan itself: `status` shows little about it, and the editor needs to see
         // who must approve it now.
         PlanRef::Whole(plan) if plan.status == PlanStatus::Pending => {
-            plan::print_write_response(session, &response);
+            print_write_response(session, &response);
             Ok(Exit::Reached)
         }
-        _ => plan::print_outcome(session, &response).await,
+        _ => print_outcome(session, &response).await,
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_api as api;
-use aegis_updates_api::client::{Error, JournalQuery};
+use aegis_updates_api::client::Error;
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal, Record};
 use aegis_updates_api::snapshots::{Snapshot, Snapshots};
 use aegis_updates_api::timestamp::{Moment, wall_ms};
@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 use super::journal_export::{ExportedSnapshot, verify_export};
 use crate::exit::{Exit, Failure, report_write_error};
 use crate::globals::Format;
+use crate::journal_pages::{Params, newest, page};
 use crate::options::node_name;
 use crate::output;
 use crate::output::term::note;
@@ -122,10 +123,6 @@ fn parse_actor(text: &str) -> Result<NodeName, String> {
     node_name::validated(name).map_err(|_| format!("`{name}` is not a valid token or node name"))
 }
 
-/// Name-value pairs, used both as query parameters and as flags in the suggested command for the
-/// next page.
-type Params = Vec<(&'static str, String)>;
-
 pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     let Verbs::Journal(verb) = verbs;
     match verb {
@@ -185,26 +182,6 @@ async fn list(session: &Session, args: &List) -> CommandResult {
         );
     }
     Ok(Exit::Reached)
-}
-
-/// Fetches one page of records, continuing from the cursor if one is given.
-async fn page(
-    session: &Session,
-    params: Params,
-    after: Option<JournalCursor>,
-) -> Result<Journal, Error> {
-    let query = JournalQuery {
-        params,
-        cursor: after,
-    };
-    session.client.journal(&query).await
-}
-
-/// Returns the position of the journal's current end.
-pub(crate) async fn newest(session: &Session) -> Result<Option<JournalCursor>, Error> {
-    let newest = [("order", "newest"), ("limit", "1")];
-    let newest = newest.map(|(name, value)| (name, value.to_owned()));
-    Ok(page(session, newest.into(), None).await?.seen)
 }
 
 /// Like `follow`, for the records of one event family.

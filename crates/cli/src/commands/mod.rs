@@ -1,7 +1,9 @@
 //! One module per command or group: its arguments, the requests it sends and the output it prints.
+//!
+//! A command may call another command, but the files form no cycle. Code that several commands
+//! share is outside this module, and does not import it.
 
 pub(crate) mod admin;
-pub(crate) mod approval;
 pub(crate) mod backup;
 pub(crate) mod cache;
 pub(crate) mod can_stop;
@@ -11,19 +13,13 @@ pub(crate) mod context;
 pub(crate) mod drain;
 pub(crate) mod edit;
 mod export_lines;
-mod findings;
-mod forecast;
 pub(crate) mod hold;
 pub(crate) mod journal;
 pub(crate) mod journal_export;
-mod lifts;
 pub(crate) mod node;
 mod node_data;
-mod obstacles;
 pub(crate) mod overview;
 pub(crate) mod plan;
-pub(crate) mod plan_flow;
-mod plan_prompt;
 pub(crate) mod policy;
 pub(crate) mod preview;
 mod rehearsal;
@@ -40,5 +36,4 @@ pub(crate) mod snapshot;
 pub mod status;
 mod supersede;
 pub(crate) mod token;
-pub(crate) mod upload;
 pub mod watch;

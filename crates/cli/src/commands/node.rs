@@ -17,12 +17,15 @@ use aegis_updates_model::data::copy::CopyId;
 use clap::Subcommand;
 
 use super::drain::{DrainArgs, drain, undrain};
-use super::{node_data, plan, watch};
+use super::node_data;
 use crate::exit::{Exit, Failure};
+use crate::follow::watch;
 use crate::globals::{DEFAULT_CONFIG, Format};
 use crate::options::node_name;
 use crate::output::term::note;
 use crate::output::{Column, columns, size};
+use crate::plan_control::{print_outcome, resume};
+use crate::plan_lookup::resolve_id;
 use crate::session::{CommandResult, Session};
 use crate::{confirm, output};
 
@@ -383,12 +386,12 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
 
 /// Retries a node, resumes its plan if it is paused, and follows the plan.
 async fn retry(session: &Session, node: &str, plan_id: Option<String>) -> CommandResult {
-    let id = plan::resolve_id(session, plan_id).await?;
+    let id = resolve_id(session, plan_id).await?;
     let response: PlanWriteResponse = session.client.retry_node(&id, node).await?;
     match response.plan {
         PlanRef::Whole(plan) if plan.status == PlanStatus::Paused => {
             // `false`: do not detach, but follow the plan.
-            plan::resume(session, &id, Some(Direction::Forward), false).await
+            resume(session, &id, Some(Direction::Forward), false).await
         }
         _ => watch::watch(session, &id, PlanStatus::Completed).await,
     }
@@ -403,7 +406,7 @@ async fn skip(session: &Session, node: &str, plan_id: Option<String>) -> Command
             "no plan is active, so there is no need to skip {node}"
         )));
     }
-    let id = plan::resolve_id(session, plan_id).await?;
+    let id = resolve_id(session, plan_id).await?;
     let response: NodeResponse = session.client.node(node).await?;
     if response.node.in_hand && response.node.reachable {
         let question = format!(
@@ -412,5 +415,5 @@ async fn skip(session: &Session, node: &str, plan_id: Option<String>) -> Command
         );
         confirm::yes_no(session, &question)?;
     }
-    plan::print_outcome(session, &session.client.skip_node(&id, node).await?).await
+    print_outcome(session, &session.client.skip_node(&id, node).await?).await
 }

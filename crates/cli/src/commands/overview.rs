@@ -8,12 +8,15 @@ use aegis_updates_api::upgrades::{UpgradeProgress, open_plans};
 use clap::Subcommand;
 use serde::Serialize;
 
-use super::{plan, status, watch};
+use super::status;
 use crate::exit::Exit;
+use crate::follow::watch;
 use crate::globals::Format;
 use crate::output;
+use crate::output::plan;
 use crate::output::term::note;
 use crate::output::{Column, columns};
+use crate::plan_lookup::{active_or_newest, resolve_id};
 use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Subcommand)]
@@ -95,7 +98,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
         Verbs::Status { check, .. } => status::status(session, check).await,
         Verbs::Explain { plan } => status::explain(session, plan).await,
         Verbs::Watch { plan } => {
-            let id = plan::resolve_id(session, plan).await?;
+            let id = resolve_id(session, plan).await?;
             match session.globals.output {
                 Format::Json => watch::json_events(session, &id).await,
                 _ => watch::watch(session, &id, PlanStatus::Completed).await,
@@ -110,7 +113,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
 async fn print_verbose_status(session: &Session) -> CommandResult {
     let cluster: Cluster = session.client.cluster().await?;
     let Nodes { nodes, .. } = session.client.nodes().await?;
-    let plan = plan::active_or_newest(session, &cluster).await?;
+    let plan = active_or_newest(session, &cluster).await?;
     let document = VerboseStatus {
         cluster: &cluster,
         nodes: &nodes,

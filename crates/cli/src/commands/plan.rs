@@ -8,27 +8,26 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aegis_updates_api::client::{Error, PlanQuery};
-use aegis_updates_api::cluster::Cluster;
-use aegis_updates_api::plan::{Direction, NodeStatus, Plan, PlanNode, PlanStatus};
-use aegis_updates_api::plans::{Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Resume};
+use aegis_updates_api::plan::{Direction, Plan, PlanStatus};
+use aegis_updates_api::plans::{Execute, PlanResponse, Plans};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::plans::data_policy::DataPolicy;
-use aegis_updates_model::released_text::explain_code;
 use clap::{Args, Subcommand};
-use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
 use super::edit::{self, EditArgs};
 use super::preview::preview;
 use super::roll::Release;
-use super::{approval, roll, rollback, status, watch};
-use crate::exit::{Exit, Failure};
-use crate::globals::Format;
-use crate::options::data_policy;
+use super::{roll, rollback, status};
+use crate::exit::Exit;
+use crate::follow::watch;
 use crate::options::data_policy::{DataArgs, RollbackDataArgs};
+use crate::output::plan::{print_response, print_write_response};
 use crate::output::{Column, columns};
+use crate::plan_control::{print_outcome, resume};
+use crate::plan_flow::approval;
+use crate::plan_lookup::resolve_id;
 use crate::session::{CommandResult, Session};
 use crate::{confirm, output};
 
@@ -221,46 +220,9 @@ pub struct ExecuteArgs {
     detach: bool,
 }
 
-/// For a plan with more nodes than this, the table omits healthy nodes that are pending, staged or
-/// updated.
-const MAX_LISTED_NODES: usize = 30;
 const PLANS: &[Column<Plan>] = columns![Plan:
     "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
 ];
-const PLAN: &[Column<Plan>] = columns![Plan:
-    "plan" id, "kind" kind, "version" version, "status" status, "failure" failure, "detail" detail as format_detail,
-    "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
-    "hard fork" strategy.hard_fork as format_hard_fork, "data copy" back_up_data as format_data_copy,
-    "data checks" data_policy as format_data_checks, "rollback checks" rollback_data_policy as format_data_checks,
-    "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
-    "ended" ended_at, "mixed versions" mixed, "point of no return" point_of_no_return, "snapshot" snapshot,
-    "next" next,
-];
-const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
-    "NODE" node, "STATUS" status, "STEP" step, "VERSION" version, "HEALTHY" healthy,
-    "IN PROGRESS" in_hand, "FAILURE" class, "DETAIL" detail,
-];
-
-fn format_detail(detail: &Option<String>) -> String {
-    output::cell(&detail.as_deref().map(explain_code))
-}
-
-fn format_hard_fork(is_hard_fork: &bool) -> String {
-    output::cell(&is_hard_fork.then_some("all nodes stop at once, which causes downtime"))
-}
-
-fn format_data_copy(backs_up_data: &bool) -> String {
-    let text = "each node's data directory is copied before the release starts";
-    output::cell(&backs_up_data.then_some(text))
-}
-
-/// Formats the flags that relax the data checks, as an approver sees them.
-fn format_data_checks(policy: &Option<DataPolicy>) -> String {
-    let mut lines = Vec::from_iter(policy.iter().flat_map(DataPolicy::statement_lines));
-    let nodes = policy.as_ref().and_then(|it| it.accept_loss_on.as_ref());
-    lines.extend(nodes.map(|nodes| format!("accept-loss-on {}", output::cell(nodes))));
-    output::cell(&(!lines.is_empty()).then(|| lines.join(", ")))
-}
 
 pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
     match verb {
@@ -370,88 +332,6 @@ async fn override_check(
     print_outcome(session, &session.client.override_check(plan, gate).await?).await
 }
 
-/// Prints a plan and its nodes as tables, or `response` as JSON or YAML.
-pub fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
-    let format = session.globals.output;
-    output::print_fields(format, response, plan, PLAN);
-    if format == Format::Table && !plan.nodes.is_empty() {
-        output::line("");
-        let is_omitted = |node: &PlanNode| {
-            let is_idle = matches!(
-                node.status,
-                NodeStatus::Pending | NodeStatus::Staged | NodeStatus::Updated
-            );
-            plan.nodes.len() > MAX_LISTED_NODES && is_idle && node.healthy == Some(true)
-        };
-        let (omitted, listed): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_omitted);
-        output::print_rows(format, response, &listed, PLAN_NODES);
-        let was_staging = |node: &PlanNode| node.status == NodeStatus::Staging;
-        if plan.ended_at.is_some() && plan.nodes.iter().any(was_staging) {
-            output::line(" The plan has ended. Nodes that were still staging were not changed.");
-        }
-        data_policy::notes(plan)
-            .iter()
-            .for_each(|line| output::line(line));
-        if !omitted.is_empty() {
-            let updated_count = omitted
-                .iter()
-                .filter(|node| node.status == NodeStatus::Updated)
-                .count();
-            output::line(&format!(
-                " The other nodes are healthy: {updated_count} updated, {} not updated. Use `-o json` to list them all.",
-                omitted.len() - updated_count
-            ));
-        }
-    }
-}
-
-pub(crate) fn print_response(session: &Session, response: &PlanResponse) {
-    print(session, response, &response.plan);
-    output::warn_if_stale(response.stale_ms);
-}
-
-/// Prints the response to a write, which contains either the whole plan or only its ID.
-pub(crate) fn print_write_response(session: &Session, response: &PlanWriteResponse) {
-    const ID: &[Column<PlanId>] = &[("plan", |id| output::cell(id))];
-    match &response.plan {
-        PlanRef::Whole(plan) => print(session, response, plan),
-        PlanRef::Named { id } => output::print_fields(session.globals.output, response, id, ID),
-    }
-}
-
-/// Resumes a paused plan and, unless `detach` is set, follows it until it ends.
-pub async fn resume(
-    session: &Session,
-    plan: &str,
-    direction: Option<Direction>,
-    detach: bool,
-) -> CommandResult {
-    let body = Resume { direction };
-    if detach {
-        return print_outcome(session, &session.client.resume_plan(plan, &body).await?).await;
-    }
-    // If the plan resumes into a rollback, finishing that rollback counts as success.
-    let expected_status = |response: &PlanWriteResponse| match &response.plan {
-        PlanRef::Whole(plan) if plan.status == PlanStatus::RollingBack => PlanStatus::RolledBack,
-        _ => PlanStatus::Completed,
-    };
-    let request = session.client.resume_plan(plan, &body);
-    watch::post_and_watch(session, request, expected_status).await
-}
-
-/// Prints the result of a change to a plan: the cluster's status for table output, and the plan for
-/// other formats.
-pub(crate) async fn print_outcome(
-    session: &Session,
-    response: &PlanWriteResponse,
-) -> CommandResult {
-    if session.globals.output == Format::Table {
-        return status::status(session, false).await;
-    }
-    print_write_response(session, response);
-    Ok(Exit::Reached)
-}
-
 async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -> CommandResult {
     let query = PlanQuery {
         limit: Some(limit.unwrap_or(100)),
@@ -462,29 +342,6 @@ async fn list(session: &Session, status: Option<String>, limit: Option<usize>) -
     output::print_rows(session.globals.output, &response, &response.plans, PLANS);
     output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)
-}
-
-/// Returns the given plan ID. Defaults to the active plan, or else the newest, and fails if several
-/// plans are active.
-pub(crate) async fn resolve_id(
-    session: &Session,
-    plan_id: Option<String>,
-) -> Result<String, Failure> {
-    if let Some(plan_id) = plan_id {
-        return Ok(plan_id);
-    }
-    let cluster: Cluster = session.client.cluster().await?;
-    if let [_, _, ..] = cluster.live_plans[..] {
-        let active_ids = output::cell(&cluster.live_plans);
-        return Err(Failure::usage(format!(
-            "several plans are active; specify one of: {active_ids}"
-        )));
-    }
-    let plan = active_or_newest(session, &cluster).await?;
-    let id = plan.map(|plan| plan.id.to_string());
-    id.ok_or_else(|| {
-        Failure::usage("no plan exists yet. To create one, run `aegis-updates roll VERSION`")
-    })
 }
 
 /// Repeats a request that fails for lack of a quorum, and so has changed nothing, until `timeout`.
@@ -503,23 +360,6 @@ async fn await_quorum<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Returns the first active plan, or else the newest. Returns `None` if no plan exists.
-pub(crate) async fn active_or_newest(
-    session: &Session,
-    cluster: &Cluster,
-) -> Result<Option<Plan>, Failure> {
-    if let Some(active_id) = cluster.live_plans.first() {
-        let response: PlanResponse = session.client.plan(active_id).await?;
-        return Ok(Some(response.plan));
-    }
-    let newest = PlanQuery {
-        limit: Some(1),
-        ..PlanQuery::default()
-    };
-    let response: Plans = session.client.plans(&newest).await?;
-    Ok(response.plans.into_iter().next())
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::Cell;
@@ -528,18 +368,6 @@ mod tests {
     use aegis_updates_api::problem::Problem;
 
     use super::*;
-
-    #[test]
-    fn data_checks_are_shown_only_if_relaxed() {
-        assert_eq!(format_data_checks(&None), "-");
-        assert_eq!(format_data_checks(&Some(DataPolicy::recovery())), "-");
-        let mut policy = DataPolicy::new(&["vault".to_owned()], true).unwrap();
-        policy.accept_loss_on = Some(vec!["n2".parse().unwrap()]);
-        assert_eq!(
-            format_data_checks(&Some(policy)),
-            "accept-loss vault, skip-rehearsal, accept-loss-on n2"
-        );
-    }
 
     #[tokio::test]
     async fn only_a_timeout_waits_and_only_for_a_quorum() {

@@ -13,10 +13,11 @@ use aegis_updates_cluster::journal::messages::describe_schedule;
 use aegis_updates_model::base::duration::Millis;
 use clap::Subcommand;
 
-use super::status::wrapped;
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
+use crate::lifts;
 use crate::output;
+use crate::output::activation::{format_activation, with_reasons};
 use crate::output::term::note;
 use crate::output::{Column, columns};
 use crate::session::{CommandResult, Session};
@@ -142,7 +143,7 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
             note!("warning: no release is signed for cohort {cohort:?} yet");
         }
     }
-    super::lifts::confirm_policy(session, &body).await?;
+    lifts::confirm_policy(session, &body).await?;
     client.set_activation_policy(&body).await?;
     note!("{}", format_schedule(&body));
     if body.window.is_some() {
@@ -194,21 +195,4 @@ fn format_schedule(policy: &ActivationPolicy) -> String {
 fn format_repository(repository: &Option<String>) -> String {
     let no_repository = || "none (signatures are not required)".to_owned();
     repository.clone().unwrap_or_else(no_repository)
-}
-
-/// Formats whether a release would be rolled automatically, followed by a list of the reasons.
-pub(crate) fn format_activation(activation: &Activation) -> String {
-    let decision_label = match activation.decision {
-        ActivationDecision::Allow => "now",
-        ActivationDecision::Defer => "later",
-        ActivationDecision::Deny => "no",
-    };
-    with_reasons(decision_label, &activation.reasons)
-}
-
-fn with_reasons(heading: &str, reasons: &[ActivationReason]) -> String {
-    let lines = reasons
-        .iter()
-        .flat_map(|reason| wrapped(&format!("- {}", reason.detail), output::FIELD_WIDTH, "  "));
-    lines.fold(heading.to_owned(), |text, line| text + "\n" + &line)
 }

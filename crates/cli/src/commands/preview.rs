@@ -7,12 +7,13 @@ use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plans::{CreatePlan, DryRunOutcome, DryRunResponse, Preview};
 use aegis_updates_model::base::duration::format_duration;
 
-use super::plan_prompt::describe_release;
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns, size};
+use crate::plan_flow::forecast::describe_clients;
+use crate::plan_flow::prompt::describe_release;
 use crate::session::{CommandResult, Session};
 
 /// Each row is a tuple. Field `0` is the number of the wave, and field `1` is the node.
@@ -101,7 +102,7 @@ fn print_preview(session: &Session, response: &Preview) {
             "the leadership of aegis-updates will be transferred to {new_leader} before that leader's node is updated"
         );
     }
-    for line in super::forecast::describe_clients(response).lines() {
+    for line in describe_clients(response).lines() {
         note!("{line}");
     }
     for caution in &response.cautions {

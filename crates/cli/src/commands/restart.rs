@@ -11,11 +11,13 @@ use aegis_updates_model::plans::spec::Kind;
 use clap::Args;
 
 use super::node_data::describe_copy;
-use super::plan_flow::run_plan;
-use super::plan_prompt::{blocking_reasons, describe_pace, with_warnings};
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::StrategyArgs;
+use crate::output::wrap::with_warnings;
+use crate::plan_flow::forecast::describe_clients;
+use crate::plan_flow::prompt::{blocking_reasons, describe_pace};
+use crate::plan_flow::run::run_plan;
 use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Args)]
@@ -85,7 +87,7 @@ pub(crate) fn describe_preview(preview: &Preview) -> Result<String, String> {
     let description =
         format!("Restart on the same release, {pace}: {names}; takes about {duration}");
     Ok(with_warnings(
-        super::forecast::describe_clients(preview) + &description,
+        describe_clients(preview) + &description,
         &preview.cautions,
     ))
 }

@@ -5,21 +5,21 @@ use std::path::PathBuf;
 
 use aegis_updates_api::derive_request::{check_can_continue, strategy_json};
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
-use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::ids::{PlanId, ScopeName};
 use aegis_updates_model::plans::spec::Kind;
 use clap::{Args, Subcommand};
 
-use super::plan_flow::update;
-pub use super::plan_prompt::previewed;
 use super::restart::{RestartArgs, restart};
 use super::rollback::{self, RollbackArgs};
 use super::supersede::{check_predecessor, replace_plan};
-use super::upload;
 use crate::exit::Failure;
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::ReleaseStrategyArgs;
+pub use crate::plan_flow::prompt::previewed;
+use crate::plan_flow::run::update;
 use crate::session::{CommandResult, Session};
+use crate::upload;
 
 #[derive(Debug, Subcommand)]
 pub enum Verbs {
@@ -152,7 +152,7 @@ async fn roll(session: &Session, args: RollArgs) -> CommandResult {
 /// Runs `scope cutover`, which is equivalent to `roll --scope`.
 pub(crate) async fn roll_scope(
     session: &Session,
-    scope: NodeName,
+    scope: ScopeName,
     mut args: RollArgs,
 ) -> CommandResult {
     args.release.chosen.scope = Some(scope);

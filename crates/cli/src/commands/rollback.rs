@@ -23,13 +23,14 @@ use aegis_updates_model::plans::{balancer_waits, estimate};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::plan_flow::execute_when_approved;
-use super::plan_prompt::with_warnings;
 use super::rollback_prompt::{Prompt, ask};
-use super::{findings, watch};
 use crate::exit::{Exit, Failure};
+use crate::follow::review::review;
+use crate::follow::watch;
 use crate::options::data_policy::RollbackDataArgs;
 use crate::output::term::note;
+use crate::output::wrap::with_warnings;
+use crate::plan_flow::run::execute_when_approved;
 use crate::session::{CommandResult, Session};
 
 /// How long to keep retrying the rollback request while a host is still working on its node.
@@ -123,7 +124,7 @@ pub(crate) async fn rollback(
                 }
                 let id = rollback_plan.to_string();
                 let exit = watch::watch(session, &id, PlanStatus::RolledBack).await?;
-                return findings::review(session, &id, exit, PlanStatus::RolledBack).await;
+                return review(session, &id, exit, PlanStatus::RolledBack).await;
             }
             let id = update.plan.to_string();
             let response: Option<PlanResponse> = session.client.plan(&id).await.ok();
@@ -318,7 +319,7 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
         let request = session.client.roll_back_plan_keyed(id, body, key);
         let outcome = match watch::post_and_watch(session, request, expected_status).await {
             Ok(exit) if body.review => {
-                findings::review(session, &rollback_id, exit, PlanStatus::RolledBack).await
+                review(session, &rollback_id, exit, PlanStatus::RolledBack).await
             }
             outcome => outcome,
         };

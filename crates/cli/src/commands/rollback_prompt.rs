@@ -16,13 +16,15 @@ use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::released_text;
 use tokio::time::timeout;
 
-use super::findings;
-use super::forecast::{command_without, describe_clients, typed_arguments, warn_of_consent};
-use super::obstacles::StagingObstacle;
-use super::plan_prompt::with_warnings;
 use crate::confirm;
 use crate::exit::{Exit, Failure};
+use crate::follow::findings;
 use crate::output::term::{self, note};
+use crate::output::wrap::with_warnings;
+use crate::plan_flow::forecast::{
+    command_without, describe_clients, typed_arguments, warn_of_consent,
+};
+use crate::plan_flow::obstacles::StagingObstacle;
 use crate::session::Session;
 
 /// A slow host must not delay a script's rollback.
@@ -53,7 +55,7 @@ impl Prompt<'_> {
         if self.names_unknown_node(request) {
             return Ok(None);
         }
-        let is_interactive = findings::is_interactive(session);
+        let is_interactive = confirm::is_interactive(session);
         // Older daemons reject the request's newer fields.
         let is_current = is_interactive && has_version_7(session).await;
         request.review = is_current && self.can_wait() && !request.skip_rehearsal;
@@ -111,7 +113,7 @@ impl Prompt<'_> {
             nodes: Some(NodeRef::names(self.nodes)),
             ..CreatePlan::new(Kind::Restart)
         };
-        let limit = match findings::is_interactive(session) {
+        let limit = match confirm::is_interactive(session) {
             true => PREVIEW_TIMEOUT,
             false => SCRIPT_PREVIEW_TIMEOUT,
         };

@@ -8,13 +8,13 @@ use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
 use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
 use aegis_updates_model::base::duration::format_duration;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::scopes::RollbackPreference;
 use clap::Subcommand;
 
 use super::roll::{self, RollArgs};
-use super::{approval, rollback, scope_changes};
+use super::{rollback, scope_changes};
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::options::data_policy::RollbackDataArgs;
@@ -22,6 +22,7 @@ use crate::options::node_name;
 use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns, records};
+use crate::plan_flow::approval;
 use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Subcommand)]
@@ -38,7 +39,7 @@ pub enum ScopeVerb {
     /// Show a scope and the state of its newest update
     Show {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
     },
     /// Create or replace a scope
     ///
@@ -49,7 +50,7 @@ pub enum ScopeVerb {
     /// To update only its nodes, run `aegis-updates roll VERSION --scope NAME`.
     Set {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
         /// Nodes in the scope, separated by commas
         #[arg(long, required = true, value_delimiter = ',', value_name = "NODE")]
         #[arg(value_parser = node_name::validated)]
@@ -66,7 +67,7 @@ pub enum ScopeVerb {
     /// Add nodes to a scope, and keep its approvers and rollback policy
     AddNode {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
         /// Nodes to add
         #[arg(required = true, value_delimiter = ',', value_name = "NODE")]
         #[arg(value_parser = node_name::validated)]
@@ -77,7 +78,7 @@ pub enum ScopeVerb {
     /// The scope's approvers and rollback policy still apply to its other nodes.
     RemoveNode {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
         /// Nodes to remove
         #[arg(required = true, value_delimiter = ',', value_name = "NODE")]
         #[arg(value_parser = node_name::validated)]
@@ -92,14 +93,14 @@ pub enum ScopeVerb {
     #[command(mut_arg("scope", |flag| flag.hide(true).conflicts_with("name")))]
     Cutover {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
         #[command(flatten)]
         roll: Box<RollArgs>,
     },
     /// Approve a scope's pending update by signing it with your key
     Approve {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
         /// Your private key, which must match your token's public key
         #[arg(long, value_name = "FILE")]
         key: PathBuf,
@@ -107,7 +108,7 @@ pub enum ScopeVerb {
     /// Roll back a scope's newest update
     Rollback {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
         #[command(flatten)]
         data: RollbackDataArgs,
     },
@@ -116,12 +117,12 @@ pub enum ScopeVerb {
     /// Also shows how long each host was unreachable, and when the cluster had no quorum.
     Partitions {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
     },
     /// Delete a scope without affecting its nodes
     Remove {
         /// Name of the scope
-        name: NodeName,
+        name: ScopeName,
     },
 }
 
@@ -176,19 +177,19 @@ pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult 
     Ok(Exit::Reached)
 }
 
-async fn fetch_scope(session: &Session, name: &NodeName) -> Result<Scope, Failure> {
+async fn fetch_scope(session: &Session, name: &ScopeName) -> Result<Scope, Failure> {
     let ScopeResponse { scope, .. } = session.client.scope(name).await?;
     Ok(scope)
 }
 
-async fn approve(session: &Session, name: &NodeName, key: &Path) -> CommandResult {
+async fn approve(session: &Session, name: &ScopeName, key: &Path) -> CommandResult {
     let plan = fetch_scope(session, name).await?.pending_update();
     approval::approve(session, &plan.map_err(Failure::usage)?.to_string(), key).await
 }
 
 /// Rolls back the scope's newest update. Fails if that update also includes nodes outside the
 /// scope.
-async fn roll_back(session: &Session, name: &NodeName, data: RollbackDataArgs) -> CommandResult {
+async fn roll_back(session: &Session, name: &ScopeName, data: RollbackDataArgs) -> CommandResult {
     let scope = fetch_scope(session, name).await?;
     let id = scope.last_executed_update().map_err(Failure::usage)?;
     let PlanResponse { plan, .. } = session.client.plan(&id).await?;
@@ -200,7 +201,7 @@ async fn roll_back(session: &Session, name: &NodeName, data: RollbackDataArgs) -
 }
 
 /// Prints when hosts were unreachable during the scope's newest update.
-async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
+async fn partitions(session: &Session, name: &ScopeName) -> Result<(), Failure> {
     let id = fetch_scope(session, name).await?.last_executed_update();
     let id = id.map_err(Failure::usage)?;
     let response: Partitions = session.client.scope_partitions(name).await?;

@@ -5,17 +5,17 @@ use std::collections::BTreeSet;
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::scopes::{EditScopeRequest, PutScopeRequest, ScopeResponse};
 use aegis_updates_cluster::restrictions::lifted_from_scope;
-use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::scopes::Scope;
 
-use super::lifts;
 use crate::exit::Failure;
+use crate::lifts;
 use crate::output::term::note;
 use crate::session::Session;
 
 pub(super) async fn set(
     session: &Session,
-    name: &NodeName,
+    name: &ScopeName,
     body: PutScopeRequest,
 ) -> Result<(), Failure> {
     let scopes = lifts::fetch_scopes(session).await?;
@@ -45,7 +45,7 @@ pub(super) async fn set(
 
 pub(super) async fn add_nodes(
     session: &Session,
-    name: &NodeName,
+    name: &ScopeName,
     nodes: BTreeSet<NodeName>,
 ) -> Result<(), Failure> {
     let body = EditScopeRequest {
@@ -57,7 +57,7 @@ pub(super) async fn add_nodes(
 
 pub(super) async fn remove_nodes(
     session: &Session,
-    name: &NodeName,
+    name: &ScopeName,
     nodes: BTreeSet<NodeName>,
 ) -> Result<(), Failure> {
     let ScopeResponse { scope, .. } = session.client.scope(name).await?;
@@ -77,7 +77,7 @@ pub(super) async fn remove_nodes(
     edit(session, name, &body).await
 }
 
-pub(super) async fn remove(session: &Session, name: &NodeName) -> Result<(), Failure> {
+pub(super) async fn remove(session: &Session, name: &ScopeName) -> Result<(), Failure> {
     // If the scope is missing, the request may be a retry with an idempotency key.
     let scopes = lifts::fetch_scopes(session).await?;
     if let Some(current) = scopes.iter().find(|scope| scope.name == *name) {
@@ -89,7 +89,7 @@ pub(super) async fn remove(session: &Session, name: &NodeName) -> Result<(), Fai
     Ok(())
 }
 
-async fn edit(session: &Session, name: &NodeName, body: &EditScopeRequest) -> Result<(), Failure> {
+async fn edit(session: &Session, name: &ScopeName, body: &EditScopeRequest) -> Result<(), Failure> {
     let WriteOutcome { changed } = session.client.edit_scope(name, body).await?;
     let ScopeResponse { scope, .. } = session.client.scope(name).await?;
     let nodes = Vec::from_iter(scope.nodes.iter().map(NodeName::as_str));

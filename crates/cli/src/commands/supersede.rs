@@ -8,14 +8,13 @@ use aegis_updates_api::plans::{CreatePlan, PlanResponse, Plans, Preview};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_model::base::ids::PlanId;
 
-use super::findings::is_interactive;
-use super::forecast::KnownRefusal;
-use super::obstacles::StagingObstacle;
-use super::plan_flow::{update, will_ask};
-use super::plan_prompt::describe_obstacles;
-use super::watch;
 use crate::confirm;
 use crate::exit::{Exit, Failure};
+use crate::follow::watch;
+use crate::plan_flow::forecast::KnownRefusal;
+use crate::plan_flow::obstacles::StagingObstacle;
+use crate::plan_flow::prompt::describe_obstacles;
+use crate::plan_flow::run::{update, will_ask};
 use crate::session::{CommandResult, Session};
 
 /// Cancels `predecessor`, or the active plan if it is `None`, and runs the update in `body`.
@@ -28,7 +27,7 @@ pub(super) async fn replace_plan(
     // Report a known refusal of the new plan before the question that cancels the old one.
     if will_ask(session) {
         let preview: Preview = session.client.preview_plan(&body).await?;
-        if is_interactive(session)
+        if confirm::is_interactive(session)
             && let Some(obstacle) = StagingObstacle::find(&preview, &body)
         {
             obstacle.report();

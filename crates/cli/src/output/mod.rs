@@ -1,8 +1,11 @@
 //! Prints API responses in the format that `--output` selects: a table, JSON, YAML or names only.
 
+pub(crate) mod activation;
+pub(crate) mod plan;
 pub mod records;
 pub(crate) mod repeats;
 pub mod report;
+pub(crate) mod status;
 pub mod term;
 pub(crate) mod wrap;
 

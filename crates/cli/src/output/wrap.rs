@@ -18,6 +18,15 @@ pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
     lines
 }
 
+/// Prepends a wrapped `warning:` line to `text` for each warning.
+pub(crate) fn with_warnings(text: String, cautions: &[String]) -> String {
+    let caution = |caution: &String| {
+        let lines = wrapped(&format!("warning: {caution}"), WIDTH, "    ");
+        lines.join("\n") + "\n"
+    };
+    cautions.iter().map(caution).collect::<String>() + &text
+}
+
 /// Removes all logs but the first from a screen, on which several messages may report one failure.
 pub(crate) fn keep_first_log(mut lines: Vec<String>) -> Vec<String> {
     let (mut has_started, mut has_ended) = (false, false);

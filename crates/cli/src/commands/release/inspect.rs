@@ -10,10 +10,10 @@ use aegis_updates_api::releases::{Release, Releases};
 use aegis_updates_host_release::trust::keys::digest;
 use aegis_updates_model::releases::provenance::Provenance;
 
-use super::{format_size, names};
-use crate::commands::policy::format_activation;
+use super::cells::{format_size, names};
 use crate::exit::{Exit, Failure};
 use crate::output;
+use crate::output::activation::format_activation;
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
 use crate::session::{CommandResult, Session};

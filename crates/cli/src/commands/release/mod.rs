@@ -4,6 +4,7 @@
 //! To roll a release is to install it with a rolling update. The API field `not_for_us` is the
 //! reason why this cluster cannot roll a release.
 
+mod cells;
 mod inspect;
 
 use std::collections::BTreeSet;
@@ -21,15 +22,15 @@ use aegis_updates_model::releases::platform;
 use anyhow::{Context as _, bail};
 use clap::Subcommand;
 use semver::Version;
-use serde::Serialize;
 use serde_json::Value;
 
+use self::cells::{format_size, names};
 use super::sign::{PublisherVerb, check_binary_or_archive, run_publisher_command};
-use super::upload;
 use crate::exit::{Exit, Failure};
 use crate::output::term::{data, note};
 use crate::output::{Column, columns};
 use crate::session::{CommandResult, Session};
+use crate::upload;
 use crate::{confirm, output};
 
 #[derive(Debug, Subcommand)]
@@ -339,15 +340,4 @@ async fn import(session: &Session, repository_copy: PathBuf) -> Result<(), Failu
     upload::upload_file(session, repository_copy, version).await?;
     note!("uploaded {version}; to roll it, run `aegis-updates roll {version}`");
     Ok(())
-}
-
-fn format_size(size: &u64) -> String {
-    output::size(&Some(*size))
-}
-
-fn names(names: &impl Serialize) -> String {
-    match output::cell(names) {
-        text if text.is_empty() => "-".to_owned(),
-        names => names,
-    }
 }

@@ -26,7 +26,7 @@ use clap::Args;
 use semver::Version;
 use serde_json::Value;
 
-use super::Signing;
+use super::signing::Signing;
 
 /// The first bytes of an ELF executable.
 const ELF_MAGIC: [u8; 4] = *b"\x7fELF";

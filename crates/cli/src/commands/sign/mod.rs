@@ -5,6 +5,7 @@
 //! the root, which is signed with separate root keys, lists the valid release keys.
 
 mod add;
+mod signing;
 
 use std::path::PathBuf;
 
@@ -12,11 +13,13 @@ pub use add::check_binary_or_archive;
 use aegis_updates_host_release::trust::editor::LocalRepository;
 use aegis_updates_host_release::trust::keys;
 use aegis_updates_host_release::trust::publish::publish;
-use aegis_updates_model::base::duration::{Millis, format_duration};
+use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::plans::version;
 use anyhow::Context as _;
 use clap::{Args, Subcommand};
 use semver::Version;
+
+use self::signing::Signing;
 
 /// The `release` commands that work only on local files.
 #[derive(Debug, Subcommand)]
@@ -174,16 +177,6 @@ pub struct Attest {
     /// Hardware evidence that you verified. Only its SHA-256 is included
     #[arg(long, value_name = "FILE")]
     evidence: PathBuf,
-}
-
-#[derive(Debug, Args)]
-pub struct Signing {
-    /// Release key, which signs releases. Repeatable
-    #[arg(long, required = true, value_name = "FILE")]
-    key: Vec<PathBuf>,
-    /// Lifetime of the signatures. Clusters reject the repository once they expire
-    #[arg(long, default_value = "365d", value_name = "DURATION")]
-    lasts: Millis,
 }
 
 /// Runs a publisher command and returns the text to print. `reason` is the value of `--reason`.

@@ -5,10 +5,10 @@ use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_model::base::text::format_names;
 
 use super::forecast::{command_without, typed_arguments};
-use super::plan_prompt::with_warnings;
 use crate::output::term::{self, note};
+use crate::output::wrap::with_warnings;
 
-pub(super) enum StagingObstacle<'a> {
+pub(crate) enum StagingObstacle<'a> {
     /// Each node, with what its firewall does.
     Firewall(Vec<(&'a str, &'a str)>),
     /// The nodes that need `--allow-drift`, and the warnings that describe their changes.

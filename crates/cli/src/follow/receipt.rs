@@ -2,23 +2,28 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
+use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
 use aegis_updates_api::summary::{NodeState, Summary, Verdict};
+use aegis_updates_cluster::advice::wait::Wait;
 use aegis_updates_cluster::advice::wait_reasons::{ROLLBACK_FAILED, UNIT_NOT_RELOADED};
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::spec::{Binary, Kind};
 use aegis_updates_model::released_text::{explain_code, has_cause, without_shared_cause};
 
-use super::{concerns, totals};
-use crate::commands::{drain, findings, status};
+use super::{findings, totals};
+use crate::options::data_policy::notes;
+use crate::output::repeats::Repeats;
+use crate::output::status;
+use crate::output::wrap::{WIDTH, keep_first_log, wrapped};
 
 /// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
 /// roll it back.
 pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let id = plan.id;
     if plan.is_drained() {
-        return drain::drained_report(plan);
+        return drained_report(plan);
     }
     let took = plan
         .took_ms
@@ -53,8 +58,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         PlanStatus::Paused => format!("{id} is paused{why}"),
         status => format!("{id} is {status:?}{why}"),
     };
-    let mut repeats = status::Repeats::default();
-    let mut lines = status::wrapped(&repeats.shorten(&outcome_text), status::WIDTH, "    ");
+    let mut repeats = Repeats::default();
+    let mut lines = wrapped(&repeats.shorten(&outcome_text), WIDTH, "    ");
     // Until the plan has ended, the figures omit a node that is still out of rotation.
     if plan.ended_at.is_some() {
         lines.extend(totals::rows(plan));
@@ -87,7 +92,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
             }
         }
     }
-    status::keep_first_log(lines)
+    keep_first_log(lines)
 }
 
 /// Describes what a paused plan may still do after the command has exited.
@@ -185,5 +190,67 @@ fn format_nodes(plan: &Plan) -> String {
     match names.len() {
         ..=5 => names.join(", "),
         count => format!("{count} nodes"),
+    }
+}
+
+pub(super) fn concerns(wait: &Wait, plan: &Plan) -> bool {
+    let mut names = plan.nodes.iter().map(|node| node.node.as_str());
+    names.any(|name| wait.subject.as_deref() == Some(name))
+}
+
+/// Renders the message that the node is drained, with what a reboot keeps and loses.
+fn drained_report(plan: &Plan) -> Vec<String> {
+    let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
+    let (names, remaining) = (
+        names.join(", "),
+        format_duration(plan.returns_in_ms.unwrap_or_default()),
+    );
+    let is_running = plan.nodes.iter().all(|node| node.healthy == Some(true));
+    let database = if is_running {
+        "still running"
+    } else {
+        "not healthy"
+    };
+    let outlooks = plan.nodes.iter().filter_map(PlanNode::effective_outlook);
+    let advice = reboot_advice(outlooks.max());
+    let headline = format!("{names} is drained and its database is {database}. {advice}");
+    let mut lines = wrapped(&headline, WIDTH, "");
+    lines.extend(notes(plan));
+    lines.extend([
+        format!("It returns to rotation automatically in {remaining}. To return it sooner, run:"),
+        format!("    aegis-updates node undrain {names}"),
+    ]);
+    lines
+}
+
+/// Recommends a reboot only if the host confirmed an export and named no loss. A daemon of an
+/// earlier release reports neither.
+fn reboot_advice(outlook: Option<Outlook>) -> &'static str {
+    match outlook {
+        Some(Outlook::RebootMayLoseData) => "A reboot can still lose data.",
+        Some(Outlook::RebootKeepsData) => "You can reboot the host now.",
+        _ => {
+            "Its daemon reported no export, so a reboot may lose whatever the database holds only in \
+             memory. For Aegis, that includes the secrets and the shield's settings, and the node also \
+             misses the SQL writes that its peers accept meanwhile."
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Outlook, reboot_advice};
+
+    #[test]
+    fn reboot_is_recommended_only_after_an_export_without_a_loss() {
+        assert!(reboot_advice(None).contains("a reboot may lose"));
+        assert_eq!(
+            reboot_advice(Some(Outlook::RebootKeepsData)),
+            "You can reboot the host now."
+        );
+        assert_eq!(
+            reboot_advice(Some(Outlook::RebootMayLoseData)),
+            "A reboot can still lose data."
+        );
     }
 }

@@ -13,7 +13,7 @@ use crate::exit::Failure;
 use crate::output::term::note;
 use crate::session::Session;
 
-pub(super) fn warn(lifted: &[Restriction]) {
+pub(crate) fn warn(lifted: &[Restriction]) {
     for restriction in lifted {
         note!("warning: this removes a restriction: {restriction}");
     }
@@ -21,7 +21,7 @@ pub(super) fn warn(lifted: &[Restriction]) {
 
 /// Warns about each restriction, prints `hint`, and asks in a terminal. A script continues, because
 /// scripts rely on replacing a whole value.
-pub(super) fn confirm(
+pub(crate) fn confirm(
     session: &Session,
     lifted: &[Restriction],
     hint: Option<&str>,
@@ -41,7 +41,7 @@ pub(super) fn confirm(
 
 /// Confirms the cohorts that `policy` omits. The window needs no confirmation, because `--window`
 /// is required.
-pub(super) async fn confirm_policy(
+pub(crate) async fn confirm_policy(
     session: &Session,
     policy: &ActivationPolicy,
 ) -> Result<(), Failure> {
@@ -56,13 +56,13 @@ pub(super) async fn confirm_policy(
 }
 
 /// Returns the cluster's scopes.
-pub(super) async fn fetch_scopes(session: &Session) -> Result<Vec<scopes::Scope>, Failure> {
+pub(crate) async fn fetch_scopes(session: &Session) -> Result<Vec<scopes::Scope>, Failure> {
     let Scopes { scopes, .. } = session.client.scopes().await?;
     Ok(scopes)
 }
 
 /// Returns a scope as the cluster stores it, with the nodes that have left the cluster.
-pub(super) fn stored(scope: &scopes::Scope) -> Scope {
+pub(crate) fn stored(scope: &scopes::Scope) -> Scope {
     Scope {
         name: scope.name.clone(),
         nodes: &scope.nodes | &scope.removed_nodes,

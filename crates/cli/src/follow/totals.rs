@@ -24,7 +24,7 @@ fn forgotten(plan: &Plan) -> BTreeSet<String> {
 
 /// Formats the findings that are not routine, except those that `is_shown`. A rehearsal has nothing
 /// else to report, so it gets all of them.
-pub(in crate::commands) fn notable(
+pub(super) fn notable(
     plan: &Plan,
     is_shown: impl Fn(&PlanNode, &NodeFinding) -> bool,
 ) -> Vec<String> {

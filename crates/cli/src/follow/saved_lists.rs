@@ -10,11 +10,11 @@ use aegis_updates_api::plan::Plan;
 use aegis_updates_model::base::text::format_names;
 use tokio::time::{Instant, timeout};
 
-use super::SETTLE_INTERVAL;
 use crate::output::term::note;
 use crate::session::Session;
 
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(15);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) async fn await_restored(session: &Session, plan: &Plan) {
     if plan.ended_at.is_none() {
@@ -38,7 +38,7 @@ pub(super) async fn await_restored(session: &Session, plan: &Plan) {
         if active.is_some_and(|it| it.plan != plan.id) {
             return;
         }
-        if Instant::now() >= deadline || timeout(SETTLE_INTERVAL, &mut interrupt).await.is_ok() {
+        if Instant::now() >= deadline || timeout(POLL_INTERVAL, &mut interrupt).await.is_ok() {
             break;
         }
     }

@@ -1,4 +1,4 @@
-//! The `status` and `explain` commands, which render the cluster summary as text.
+//! Renders the cluster summary as text, for `status`, `explain` and the commands that follow a plan.
 //!
 //! The summary contains a verdict (the cluster's overall state, such as OK or ATTENTION), the state
 //! of each node, and a list of waits. A wait is a condition that the cluster is waiting on or
@@ -11,7 +11,6 @@
 
 mod nodes;
 
-pub use crate::output::wrap::WIDTH;
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 
@@ -24,37 +23,21 @@ use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::released_text::{explain_code, has_cause, split_log};
 
-use super::compat;
-use crate::exit::Exit;
-use crate::globals::Format;
 use crate::output;
-pub(crate) use crate::output::repeats::Repeats;
+use crate::output::repeats::Repeats;
 use crate::output::term;
-pub(crate) use crate::output::wrap::keep_first_log;
-pub use crate::output::wrap::wrapped;
-use crate::session::{CommandResult, Session};
+use crate::output::wrap::{WIDTH, keep_first_log, wrapped};
 
 const PROGRESS_BAR_WIDTH: usize = 20;
 /// Maximum number of waits with the same code to print in full. An unreachable rack, for example,
 /// causes one per host.
 const MAX_SIMILAR_WAITS: usize = 5;
 
-pub(crate) async fn status(session: &Session, check: bool) -> CommandResult {
-    let summary: Summary = session.client.summary().await?;
-    match session.globals.output {
-        Format::Table => {
-            let mut lines = screen(&summary, is_coloured());
-            lines.extend(cancel_hints(&summary));
-            term::verbatim(lines.join("\n").trim_end());
-        }
-        Format::Name => print_names(summary.nodes.iter().map(|node| node.node.as_str())),
-        format => output::print_document(format, &compat::status(session, &summary).await),
-    }
-    Ok(if check && summary.verdict != Verdict::Ok {
-        Exit::Refused
-    } else {
-        Exit::Reached
-    })
+/// Prints the status screen, followed by the commands that cancel the running plans.
+pub(crate) fn print_screen(summary: &Summary) {
+    let mut lines = screen(summary, is_coloured());
+    lines.extend(cancel_hints(summary));
+    term::verbatim(lines.join("\n").trim_end());
 }
 
 /// Returns the commands that cancel the running plans, so that an operator does not have to look
@@ -76,38 +59,6 @@ fn cancel_hints(summary: &Summary) -> Vec<String> {
         hints.collect()
     };
     [vec![String::new()], hints].concat()
-}
-
-/// Runs `explain` for the given plan, or for the whole cluster.
-pub(crate) async fn explain(session: &Session, plan_id: Option<String>) -> CommandResult {
-    let format = session.globals.output;
-    match plan_id {
-        Some(id) => {
-            let response: Explanation = session.client.explain_plan(&id).await?;
-            match format {
-                Format::Table => print(&explain_plan(&response)),
-                Format::Name => print_names(response.waits.iter().map(|wait| wait.code.as_str())),
-                _ => output::print_document(format, &response),
-            }
-        }
-        None => {
-            let summary: Summary = session.client.summary().await?;
-            match format {
-                Format::Table => print(&reasons(&summary)),
-                Format::Name => print_names(summary.waits.iter().map(|wait| wait.code.as_str())),
-                _ => output::print_document(format, &compat::explain(session, &summary).await),
-            }
-        }
-    }
-    Ok(Exit::Reached)
-}
-
-fn print_names<'a>(names: impl Iterator<Item = &'a str>) {
-    names.for_each(output::line);
-}
-
-fn print(lines: &[String]) {
-    output::line(&lines.join("\n"));
 }
 
 /// Returns whether to use colour: stdout is a terminal and `NO_COLOR` is unset or empty.
@@ -419,7 +370,7 @@ fn rollback_reason(summary: &Summary) -> Vec<String> {
 }
 
 /// Renders the output of `explain` for one plan.
-fn explain_plan(response: &Explanation) -> Vec<String> {
+pub(crate) fn explain_plan(response: &Explanation) -> Vec<String> {
     let status = output::cell(&response.status);
     let is_listed = |why: &&String| response.waits.iter().any(|it| has_cause(&it.detail, why));
     let why = response.detail.as_deref().map(explain_code);
@@ -460,7 +411,7 @@ pub fn sentence(wait: &Wait) -> Vec<String> {
 }
 
 /// Describes what happens next without an operator, and when.
-pub(super) fn outlook(wait: &Wait) -> Option<String> {
+pub(crate) fn outlook(wait: &Wait) -> Option<String> {
     let next = wait.next.as_ref()?;
     let when = wait
         .left_ms

@@ -14,18 +14,20 @@ use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::released_text;
 
+use super::approval;
 use super::forecast::{KnownRefusal, warn_of_consent};
 use super::obstacles::StagingObstacle;
-use super::plan_prompt::{is_up_to_date, previewed};
-use super::{approval, findings, plan};
+use super::prompt::{is_up_to_date, previewed};
 use crate::exit::{Exit, Failure};
+use crate::follow::{findings, review};
 use crate::globals::Format;
+use crate::output::plan;
 use crate::output::term::note;
 use crate::session::{CommandResult, Session};
 use crate::{confirm, output};
 
 /// Runs the update that `body` requests, through `run_plan`.
-pub(super) async fn update(session: &Session, body: CreatePlan, detach: bool) -> CommandResult {
+pub(crate) async fn update(session: &Session, body: CreatePlan, detach: bool) -> CommandResult {
     let version = body.version.clone().unwrap_or_default();
     let version = version.trim_start_matches(['v', 'V']);
     run_plan(session, body, detach, |preview| previewed(preview, version)).await
@@ -61,7 +63,7 @@ pub(crate) async fn run_plan(
         description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
     }
     // A script still gets its plan, whose ID and result it may read.
-    if findings::is_interactive(session)
+    if confirm::is_interactive(session)
         && let Some(obstacle) = StagingObstacle::find(&preview, &body)
     {
         obstacle.report();
@@ -87,7 +89,7 @@ pub(crate) async fn run_plan(
         output::print_for_programs(session.globals.output, &preview);
         return Ok(Exit::Reached);
     }
-    body.review = !detach && findings::can_review(session, &body).await?;
+    body.review = !detach && review::can_review(session, &body).await?;
     let nodes = preview
         .waves
         .iter()
@@ -114,7 +116,7 @@ pub(crate) async fn run_plan(
     Ok(exit)
 }
 
-pub(super) fn will_ask(session: &Session) -> bool {
+pub(crate) fn will_ask(session: &Session) -> bool {
     !session.globals.yes && stdin().is_terminal()
 }
 
@@ -151,7 +153,7 @@ async fn follow(session: &Session, id: &str, detach: bool) -> CommandResult {
         }
         return Ok(Exit::Reached);
     }
-    findings::watch_and_review(session, id).await
+    review::watch_and_review(session, id).await
 }
 
 /// Creates and starts a previewed plan. If the start fails, tries to cancel the plan.

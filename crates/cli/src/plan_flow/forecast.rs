@@ -8,15 +8,15 @@ use aegis_updates_api::plans::Preview;
 use aegis_updates_host_os::system::shell::shell_quote;
 use aegis_updates_model::base::text::format_names;
 
-use super::plan_prompt::with_warnings;
 use crate::exit::Exit;
 use crate::output::term::{self, note};
+use crate::output::wrap::with_warnings;
 
 /// The flags that `--nodes` replaces.
 const SELECTORS: [&str; 3] = ["--nodes", "--scope", "--labels"];
 
 /// Returns a line for each way in which the restarts affect clients.
-pub(super) fn describe_clients(preview: &Preview) -> String {
+pub(crate) fn describe_clients(preview: &Preview) -> String {
     let mut nodes = BTreeMap::<_, Vec<_>>::new();
     for node in preview.waves.iter().flatten() {
         if let Some(impact) = node.forecast.clients {
@@ -34,7 +34,7 @@ pub(super) fn describe_clients(preview: &Preview) -> String {
     nodes.into_iter().map(line).collect()
 }
 
-pub(super) struct KnownRefusal<'a> {
+pub(crate) struct KnownRefusal<'a> {
     refusing: Vec<&'a PreviewNode>,
     others: Vec<&'a PreviewNode>,
     cautions: &'a [String],
@@ -107,14 +107,14 @@ impl<'a> KnownRefusal<'a> {
 }
 
 /// A plan without the nodes that would refuse it.
-pub(super) struct Omission {
+pub(crate) struct Omission {
     pub nodes: Vec<NodeRef>,
     pub warning: String,
     /// The commands for the omitted nodes.
     pub advice: String,
 }
 
-pub(super) fn typed_arguments() -> Vec<String> {
+pub(crate) fn typed_arguments() -> Vec<String> {
     let arguments = std::env::args_os().skip(1);
     arguments
         .map(|it| it.to_string_lossy().into_owned())
@@ -194,7 +194,7 @@ fn advice(typed: &[String], groups: &BTreeMap<Flags<'_>, Vec<&str>>, others: &[&
 }
 
 /// Names, before the confirmation, every node that `--accept-loss` covers.
-pub(super) fn warn_of_consent(models: &[String], nodes: &[&str]) {
+pub(crate) fn warn_of_consent(models: &[String], nodes: &[&str]) {
     if !models.is_empty() && !nodes.is_empty() {
         let warning = format!(
             "you accept a loss of {} on {}",
@@ -211,7 +211,7 @@ fn names<'a>(nodes: &[&'a PreviewNode]) -> Vec<&'a str> {
 
 /// Returns the typed command without `flags`, and without the key that identifies its request. A URL's
 /// query can be a secret, so such a URL becomes a placeholder.
-pub(super) fn command_without(typed: &[String], flags: &[&str]) -> String {
+pub(crate) fn command_without(typed: &[String], flags: &[&str]) -> String {
     let (mut command, mut words) = ("aegis-updates".to_owned(), typed.iter());
     while let Some(word) = words.next() {
         let flag = word.split('=').next().unwrap_or_default();

@@ -11,11 +11,11 @@ use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::version;
 
-use super::status::{WIDTH, wrapped};
 use crate::output;
+use crate::output::wrap::with_warnings;
 
 /// Returns whether every selected node already runs the release.
-pub(super) fn is_up_to_date(preview: &Preview) -> bool {
+pub(crate) fn is_up_to_date(preview: &Preview) -> bool {
     let mut nodes = preview.waves.iter().flatten();
     nodes.all(|node| node.already_there)
 }
@@ -124,7 +124,7 @@ pub(crate) fn blocking_reasons(preview: &Preview) -> Vec<String> {
 }
 
 /// Formats the obstacles to a previewed plan, which replaces the `superseded` plan if one is given.
-pub(super) fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<String> {
+pub(crate) fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<String> {
     let (mut reasons, mut gates) = (Vec::new(), [].as_slice());
     let rejection = preview.refused.as_ref();
     for obstacle in find_obstacles(rejection, &preview.waves, &preview.blocked, superseded) {
@@ -160,13 +160,4 @@ pub(super) fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) 
         _ => blocked.detail.clone(),
     }));
     reasons
-}
-
-/// Prepends a wrapped `warning:` line to `text` for each warning.
-pub(crate) fn with_warnings(text: String, cautions: &[String]) -> String {
-    let caution = |caution: &String| {
-        let lines = wrapped(&format!("warning: {caution}"), WIDTH, "    ");
-        lines.join("\n") + "\n"
-    };
-    cautions.iter().map(caution).collect::<String>() + &text
 }

@@ -1,0 +1,114 @@
+//! Asks whether to continue a plan if its rehearsal found that requests would fail or that a
+//! rollback would lose data.
+//!
+//! The cluster pauses the plan for that question, so it survives a closed terminal and a change of
+//! leader. A plan with nothing to decide never waits for the CLI.
+
+use std::io::{Write as _, stderr, stdin};
+
+use aegis_updates_api::cluster::Cluster;
+use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::plans::CreatePlan;
+use aegis_updates_model::base::version;
+use aegis_updates_model::plans::spec::Kind;
+use tokio::sync::oneshot;
+
+use super::findings::{awaits_review, fetch};
+use super::watch;
+use crate::confirm::is_interactive;
+use crate::exit::{Exit, Failure};
+use crate::output::term::{note, remark};
+use crate::session::{CommandResult, Session};
+
+/// Returns whether this plan can pause for a question after its rehearsal. Warns if only the
+/// cluster version prevents that.
+pub(crate) async fn can_review(session: &Session, body: &CreatePlan) -> Result<bool, Failure> {
+    if !is_interactive(session) || body.kind == Kind::Drain || body.skip_rehearsal {
+        return Ok(false);
+    }
+    let cluster: Cluster = session.client.cluster().await?;
+    let is_supported = cluster.version >= version::Cluster::THIRD;
+    if !is_supported && body.kind == Kind::Update {
+        note!(
+            "warning: below cluster version 3, a roll continues even if a rollback would lose data. To check first, replace `roll` with `plan preview --rehearse`"
+        );
+    }
+    Ok(is_supported)
+}
+
+/// Follows a plan to its end, and asks the operator if it pauses for a review.
+pub(crate) async fn watch_and_review(session: &Session, id: &str) -> CommandResult {
+    let exit = watch::watch(session, id, PlanStatus::Completed).await?;
+    review(session, id, exit, PlanStatus::Completed).await
+}
+
+/// If the plan that was followed until `exit` awaits its review, asks the operator and follows it to
+/// its end. `expected` is the final status that counts as success.
+pub(crate) async fn review(
+    session: &Session,
+    id: &str,
+    exit: Exit,
+    expected: PlanStatus,
+) -> CommandResult {
+    if exit != Exit::NeedsOperator || !is_interactive(session) {
+        return Ok(exit);
+    }
+    let plan = fetch(session, id).await?;
+    if !awaits_review(&plan) {
+        return Ok(exit);
+    }
+    let Some(is_confirmed) = ask(plan.kind).await else {
+        remark("");
+        note!("no decision was made, so {id} stays paused");
+        return Ok(exit);
+    };
+    // The reply must not end a later pause, such as that of a canary.
+    if awaits_review(&fetch(session, id).await?) {
+        let action = if is_confirmed { "resume" } else { "cancel" };
+        // The request that created the plan has used the key from `--idempotency-key`.
+        let key = session.globals.idempotency_key.as_ref();
+        let key = key.map(|key| format!("{key}-{action}"));
+        if is_confirmed {
+            session.client.resume_plan_keyed(id, key).await?;
+        } else {
+            session.client.cancel_plan_keyed(id, key).await?;
+        }
+    } else {
+        note!("your reply was not applied, because {id} was resumed or ended in the meantime");
+    }
+    watch::watch(session, id, expected).await
+}
+
+/// Returns the operator's decision, or `None` after Ctrl-C or the end of the input.
+async fn ask(kind: Kind) -> Option<bool> {
+    let verb = match kind {
+        Kind::Restart => "Restart",
+        Kind::Rollback => "Roll back",
+        Kind::Update | Kind::Drain => "Roll",
+    };
+    let reply = async {
+        let (sender, receiver) = oneshot::channel();
+        // A blocking task would keep the runtime from shutting down after Ctrl-C.
+        std::thread::spawn(move || sender.send(read_decision(verb)));
+        receiver.await.ok().flatten()
+    };
+    tokio::select! {
+        // Listen for Ctrl-C before the question appears.
+        biased;
+        _ = tokio::signal::ctrl_c() => None,
+        decision = reply => decision,
+    }
+}
+
+/// Asks until the reply is clear, so that an Enter pressed during the rehearsal decides nothing.
+fn read_decision(verb: &str) -> Option<bool> {
+    loop {
+        let _ = write!(stderr(), "{verb} anyway? [y/n] ");
+        let line = stdin().lines().next()?.ok()?;
+        match line.trim().to_lowercase().as_str() {
+            "y" | "yes" => return Some(true),
+            "n" | "no" => return Some(false),
+            _ => {}
+        }
+    }
+}
