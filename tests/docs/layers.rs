@@ -1,6 +1,6 @@
 //! Checks the boundaries inside crates that ARCHITECTURE.md describes, and that Cargo cannot enforce.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 /// Returns whether a path outside the comments goes through `module`.
@@ -102,5 +102,137 @@ fn files_of_a_data_layer_form_no_cycle() {
             sources.retain(|_, source| names.iter().any(|name| uses(source, name)));
             assert!(sources.len() < names.len(), "a cycle among {names:?}");
         }
+    }
+}
+
+/// A module's path inside its crate. The crate's root is empty.
+type Module = Vec<String>;
+
+/// Returns the paths in the code above the unit tests, with `a::{b, c}` expanded to `a::b` and `a::c`.
+fn paths(source: &str) -> Vec<String> {
+    let code = source.lines().take_while(|it| *it != "mod tests {");
+    let code = code.filter(|it| !it.trim().starts_with("//"));
+    let mut paths = Vec::new();
+    let mut path = String::new();
+    // The prefix of each open group.
+    let mut groups = Vec::new();
+    for character in code.flat_map(|line| line.chars().chain(['\n'])) {
+        let is_in_path = character.is_alphanumeric() || "_:*".contains(character);
+        if character == '{' && path.ends_with("::") {
+            groups.push(path.clone());
+        } else if let Some(prefix) = groups.last()
+            && ",}".contains(character)
+        {
+            if !path.trim_end().ends_with("::") {
+                paths.push(path);
+            }
+            path = prefix.clone();
+            if character == '}' {
+                groups.pop();
+            }
+            if groups.is_empty() {
+                path.clear();
+            }
+        } else if is_in_path || !groups.is_empty() {
+            path.push(character);
+        } else {
+            paths.push(std::mem::take(&mut path));
+        }
+    }
+    paths.retain(|it| it.contains("::"));
+    paths
+}
+
+/// Returns the module that `path` leads to from `origin`. A path into another crate returns `origin`.
+fn resolve(path: &str, origin: &Module, sources: &BTreeMap<Module, String>) -> Module {
+    let mut module = origin.clone();
+    // The first word of a segment omits a rename with `as`.
+    let segments = path.split("::");
+    for segment in segments.filter_map(|it| it.split_whitespace().next()) {
+        match segment {
+            "crate" => module.clear(),
+            "self" => {}
+            "super" => module.truncate(module.len() - 1),
+            name => {
+                module.push(name.to_owned());
+                if !sources.contains_key(&module) {
+                    module.pop();
+                    break;
+                }
+            }
+        }
+    }
+    module
+}
+
+fn read_modules(directory: &Path, parent: &[String], sources: &mut BTreeMap<Module, String>) {
+    for path in directory.read_dir().unwrap().map(|it| it.unwrap().path()) {
+        let name = path.file_stem().unwrap().display().to_string();
+        let mut module = parent.to_vec();
+        if name != "mod" && name != "lib" {
+            module.push(name);
+        }
+        if path.is_dir() {
+            read_modules(&path, &module, sources);
+        } else {
+            sources.insert(module, crate::read(&path));
+        }
+    }
+}
+
+/// Returns each module of the `cli` crate, with the other modules that it imports.
+fn cli_imports() -> BTreeMap<Module, BTreeSet<Module>> {
+    let mut sources = BTreeMap::new();
+    read_modules(&crate::root().join("crates/cli/src"), &[], &mut sources);
+    let mut imports = BTreeMap::new();
+    for (module, source) in &sources {
+        let targets = paths(source).into_iter();
+        let targets = targets.map(|path| resolve(&path, module, &sources));
+        imports.insert(module.clone(), targets.filter(|it| it != module).collect());
+    }
+    imports
+}
+
+#[test]
+fn paths_include_groups_and_inline_paths() {
+    let source = "use super::{a, b::{self, C},};\n// d::e\npub(super) fn f() { crate::g::h() }";
+    let found = Vec::from_iter(paths(source).iter().map(|it| it.replace(' ', "")));
+    assert_eq!(
+        found,
+        ["super::a", "super::b::self", "super::b::C", "crate::g::h"]
+    );
+}
+
+#[test]
+fn cli_commands_form_no_cycle() {
+    let mut imports = cli_imports();
+    imports.retain(|module, _| module.first().is_some_and(|it| it == "commands"));
+    assert!(
+        imports
+            .values()
+            .flatten()
+            .any(|it| imports.contains_key(it))
+    );
+    while !imports.is_empty() {
+        let remaining = BTreeSet::from_iter(imports.keys().cloned());
+        imports.retain(|_, targets| !targets.is_disjoint(&remaining));
+        assert!(
+            imports.len() < remaining.len(),
+            "a cycle among {remaining:?}"
+        );
+    }
+}
+
+#[test]
+fn shared_cli_modules_do_not_import_commands() {
+    // These modules and the crate's root assemble the command line from the commands.
+    let upper = ["commands", "args", "parse", "help"];
+    let is_upper = |module: &Module| module.first().is_none_or(|it| upper.contains(&it.as_str()));
+    for (module, targets) in cli_imports().iter().filter(|(it, _)| !is_upper(it)) {
+        let forbidden = Vec::from_iter(targets.iter().filter(|it| is_upper(it)));
+        assert!(
+            forbidden.is_empty(),
+            "{module:?} must not use {forbidden:?}"
+        );
     }
 }
