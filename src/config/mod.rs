@@ -18,4 +18,42 @@
 
 pub mod command;
 
-pub use aegis_updates_server::config::*;
+// Every name is listed, so that a new item in the server does not become part of the stable API.
+pub use aegis_updates_server::config::{
+    Cluster, Config, DEFAULT_PATH, Database, Listen, Log, LogFormat, Node, Problem, Profile, Raft,
+    Timeouts, Tls,
+};
+
+/// Validates a parsed configuration. It reports every problem, not only the first.
+pub mod check {
+    pub use aegis_updates_server::config::check::{Problem, check, host_is_local};
+}
+
+/// Fills in defaults for configuration files that an earlier release accepted.
+#[doc(hidden)]
+pub mod compat {
+    pub use aegis_updates_server::config::compat::{fill_defaults, inferred_database_address};
+}
+
+/// The `[database]` table: how the daemon reaches, starts and manages the local database.
+pub mod database {
+    pub use aegis_updates_server::config::database::{
+        Adapter, Capacity, Commands, Condition, Counter, Database, Endpoint, Http, Listing,
+        Manager, MemberPointers, MinFollowers, RejoinEvidence, RestartGuard, StopSignal, argument,
+    };
+}
+
+/// Parses `database.environment_file` the way systemd parses an `EnvironmentFile=`.
+pub mod environment {
+    pub use aegis_updates_server::config::environment::{Problem, parse};
+}
+
+/// The annotated example that `config example` prints.
+pub mod example {
+    pub use aegis_updates_server::config::example::EXAMPLE;
+}
+
+/// Reads the configuration file and applies overrides from environment variables.
+pub mod load {
+    pub use aegis_updates_server::config::load::{Error, load, parse};
+}
