@@ -23,9 +23,9 @@
 //!
 //! The `daemon` feature is enabled by default. It builds the `aegis-updates` binary and adds the
 //! `cli`, `config` and `daemon` modules, which embed the command line or the daemon in another
-//! program. With `default-features = false`, the crate has only the modules above and does not
-//! depend on RocksDB or openraft. The `cli` feature then adds the `cli` module and a binary without
-//! the daemon.
+//! program. With `default-features = false`, the crate has only the modules above and compiles
+//! neither RocksDB, openraft, the host agent nor the support for process managers. The `cli` feature
+//! then adds the `cli` module and a binary without the daemon, and compiles none of those either.
 
 #![warn(missing_docs)]
 
@@ -95,9 +95,9 @@ pub mod binary {
 /// }
 /// ```
 pub mod health {
-    pub use aegis_updates_host::availability::health::{
+    pub use aegis_updates_host_database::adapter::HealthSample;
+    pub use aegis_updates_host_database::health::{
         Error as HealthError, HealthCheck, check_node_health, wait_for_healthy,
     };
-    pub use aegis_updates_host_database::adapter::HealthSample;
     pub use aegis_updates_model::base::failure::Class as FailureClass;
 }

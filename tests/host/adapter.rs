@@ -6,8 +6,6 @@
 
 use std::time::Duration;
 
-use aegis_updates_host::availability::health;
-use aegis_updates_host::availability::health::{HealthCheck, check_node_health, wait_for_healthy};
 use aegis_updates_host::protection::launcher::Helper;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host_database::adapter::aegis::{Aegis, Credentials, Settings};
@@ -15,6 +13,8 @@ use aegis_updates_host_database::adapter::http::Http;
 use aegis_updates_host_database::adapter::{
     Adapter, Error, Flush, Peer, PeerView, RejoinEvidence, http,
 };
+use aegis_updates_host_database::health;
+use aegis_updates_host_database::health::{HealthCheck, check_node_health, wait_for_healthy};
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};

@@ -51,4 +51,29 @@ mod tests {
         assert!(!has_fail_points("normal,build"));
         assert!(has_fail_points("normal,build,dev"));
     }
+
+    #[test]
+    fn only_the_daemon_feature_builds_rocksdb_and_the_host_agent() {
+        for (features, is_expected) in [("", false), ("cli", false), ("daemon", true)] {
+            let tree = capture_stdout(
+                cargo()
+                    .args(["tree", "--locked", "--package=aegis-updates"])
+                    .args(["--edges=normal,build", "--prefix=none"])
+                    .args(["--no-default-features", "--features", features]),
+            );
+            let tree = tree.unwrap();
+            for package in [
+                "aegis-updates-host",
+                "aegis-updates-host-managers",
+                "librocksdb-sys",
+                "openraft",
+            ] {
+                let is_built = tree.split_whitespace().any(|word| word == package);
+                assert_eq!(
+                    is_built, is_expected,
+                    "{package} with features {features:?}"
+                );
+            }
+        }
+    }
 }

@@ -2,6 +2,5 @@
 
 pub(crate) mod balancers;
 pub mod checks;
-pub mod health;
 pub mod moved_clients;
 pub mod readiness;

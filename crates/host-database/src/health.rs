@@ -7,11 +7,12 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::{self, HealthSample, aegis};
 use aegis_updates_http_client::TlsTrust;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::plans::version;
 use tokio::time::{Instant, sleep};
+
+use crate::adapter::{self, HealthSample, aegis};
 
 /// An error from waiting for a database to become healthy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
