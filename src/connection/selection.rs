@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_os::daemons::{Daemon, DatabasePaths, list_configs, read_daemon};
 
 use crate::error::Error;
@@ -51,8 +52,15 @@ impl Selector {
     fn matches(&self, database: &DatabasePaths) -> bool {
         let mut binaries = database.shared_path.iter().chain([&database.install_path]);
         binaries.any(|binary| path_matches(&self.binary, binary))
-            && path_matches(&self.data_dir, &database.data_dir().unwrap_or_default())
+            && path_matches(&self.data_dir, &data_dir_of(database))
     }
+}
+
+/// Returns the database's data directory, or an empty path if its configuration names none.
+fn data_dir_of(database: &DatabasePaths) -> PathBuf {
+    database
+        .data_dir(|arguments| CommandLine::parse(arguments).data_dir)
+        .unwrap_or_default()
 }
 
 fn path_matches(given: &Path, configured: &Path) -> bool {
@@ -76,7 +84,7 @@ fn cannot_choose(reason: &str, daemons: &[Daemon]) -> Error {
             identity.node,
             identity.cluster,
             database.install_path,
-            database.data_dir().unwrap_or_default(),
+            data_dir_of(database),
             socket.display()
         );
     }

@@ -10,7 +10,6 @@ use anyhow::{Context as _, anyhow};
 use serde::Deserialize;
 
 use crate::installation::install::Install;
-use crate::process::command_line::CommandLine;
 use crate::storage::files;
 
 pub const DEFAULT_SOCKET: &str = "/run/aegis-updates/control.sock";
@@ -58,8 +57,9 @@ pub struct DatabasePaths {
 
 impl DatabasePaths {
     /// Returns the database's data directory, if `data_dir` or `arguments` specifies one.
-    pub fn data_dir(&self) -> Option<PathBuf> {
-        let from_arguments = || CommandLine::parse(&self.arguments).data_dir;
+    /// `find_in_arguments` returns the directory that the database's arguments name.
+    pub fn data_dir(&self, find_in_arguments: fn(&[String]) -> Option<PathBuf>) -> Option<PathBuf> {
+        let from_arguments = || find_in_arguments(&self.arguments);
         let directory = self.data_dir.clone().or_else(from_arguments)?;
         let install = Install::new(self.install_path.clone(), self.release_link.clone());
         let default = files::parent(install.swap_path());

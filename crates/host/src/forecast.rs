@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_database::adapter::aegis::count::OLD_SECRETS;
 use aegis_updates_host_managers::ProcessManager;
 use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::run_blocking;

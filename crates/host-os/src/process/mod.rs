@@ -1,6 +1,5 @@
 //! Inspects processes and their sockets, and runs commands.
 
-pub mod command_line;
 pub mod identity;
 pub mod idle;
 pub mod launch;

@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 
 use aegis_updates_host_database::adapter::Probe;
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_managers::{Error, INSPECTION_MAX, RunningProcess};
 use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::run_blocking;

@@ -25,10 +25,10 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_database::adapter::aegis::survey::exit;
 use aegis_updates_host_database::copies::room::wait_for_room;
 use aegis_updates_host_database::copies::{Change, DataDir, OwnFiles, Store, is_missing};
-use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::system::session::Owner;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_os::process::idle::is_computing;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;

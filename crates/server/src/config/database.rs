@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 pub use aegis_updates_host_database::adapter::http::{
     Capacity, Condition, Counter, Endpoint, Listing, MemberPointers, MinFollowers, RestartGuard,
     Settings as Http,
@@ -12,7 +13,6 @@ pub use aegis_updates_host_database::adapter::http::{
 pub use aegis_updates_host_managers::StopSignal;
 use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;
 use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::command_line::CommandLine;
 pub use aegis_updates_host_os::process::launch::argument;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_model::base::address::redact_url;

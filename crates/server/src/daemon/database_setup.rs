@@ -1,10 +1,10 @@
 //! The warnings of `doctor` about how the database replicates and is restarted.
 
 use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::adapter::aegis::command_line::{AEGIS_PORT_FLAGS, CommandLine};
 use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
 use aegis_updates_host_managers::service::pm2::{self, App};
 use aegis_updates_host_managers::service::systemd::{drop_in_command, find_rival};
-use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::launch::Launch;
 
 use super::host;
@@ -45,7 +45,7 @@ pub(super) fn check_no_rival_unit(pid: u32, port: u16) -> Option<String> {
     ) {
         return None;
     }
-    let unit = find_rival(pid, port)?;
+    let unit = find_rival(pid, port, &AEGIS_PORT_FLAGS)?;
     Some(format!(
         "the database on port {port} (PID {pid}) was not started by {unit}, which would start it too and take its \
          port during a restart. Run `systemctl disable --now {unit}`, or replace the process with that unit before \

@@ -5,6 +5,7 @@
 //! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
 //! what Aegis reports about leadership.
 
+pub mod command_line;
 pub mod count;
 mod credentials;
 pub mod documents;

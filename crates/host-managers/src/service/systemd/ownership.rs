@@ -75,7 +75,9 @@ pub fn started_process(unit: &str, pid: u32) -> bool {
 
 /// Returns an enabled unit that is not running, and would start the same database as the process
 /// `pid`, which listens on `port`. It takes the port as soon as that process stops. Blocking.
-pub fn find_rival(pid: u32, port: u16) -> Option<String> {
+///
+/// `port_flags` are the flags that set the database's port.
+pub fn find_rival(pid: u32, port: u16, port_flags: &[&str]) -> Option<String> {
     let binary = proc::executable_path(pid)?;
     let wanted = "Id,UnitFileState,SubState,MainPID,ExecStart";
     let mut command = Command::new("systemctl");
@@ -83,14 +85,15 @@ pub fn find_rival(pid: u32, port: u16) -> Option<String> {
     let output = command.output().ok()?;
     let output = String::from_utf8_lossy(&output.stdout);
     let mut units = output.split("\n\n").map(Properties::parse);
-    let rival =
-        units.find(|unit| would_start(unit, &binary, port) && !serves_other_port(unit, port));
+    let rival = units.find(|unit| {
+        would_start(unit, &binary, port, port_flags) && !serves_other_port(unit, port)
+    });
     Some(rival?.get("Id").to_owned())
 }
 
 /// Whether systemd starts the unit at boot or keeps retrying it, and the unit or its script names
 /// `binary` with no other port.
-fn would_start(unit: &Properties, binary: &Path, port: u16) -> bool {
+fn would_start(unit: &Properties, binary: &Path, port: u16, port_flags: &[&str]) -> bool {
     if unit.get("UnitFileState") != "enabled" && !unit.get("SubState").starts_with("auto-restart") {
         return false;
     }
@@ -103,7 +106,7 @@ fn would_start(unit: &Properties, binary: &Path, port: u16) -> bool {
             .flat_map(self::words),
     );
     let is_binary = |word: &String| word.starts_with('/') && resolve(Path::new(word)) == binary;
-    let named_port = argument(&words, &["--port", "-p"]).and_then(|it| it.parse::<u16>().ok());
+    let named_port = argument(&words, port_flags).and_then(|it| it.parse::<u16>().ok());
     words.iter().any(is_binary) && named_port.is_none_or(|it| it == port)
 }
 
@@ -137,7 +140,7 @@ mod tests {
             let shown = format!("{state}\nExecStart={{ argv[]={command} ; ignore_errors=no }}");
             let unit = Properties::parse(&shown);
             assert_eq!(
-                would_start(&unit, Path::new("/opt/db"), 1),
+                would_start(&unit, Path::new("/opt/db"), 1, &["--port"]),
                 expected,
                 "{shown}"
             );

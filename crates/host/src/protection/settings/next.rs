@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_host_database::adapter::aegis::command_line::{CommandLine, DEFAULT_PORT};
 use aegis_updates_host_managers::service::pm2::ecosystem::Evaluation;
 use aegis_updates_host_managers::service::pm2::{App, StoredApp};
 use aegis_updates_host_managers::{Declared, Error, Hidden, ProcessManager, UnitStart};
 use aegis_updates_host_os::installation::install::resolve;
-use aegis_updates_host_os::process::command_line::{CommandLine, DEFAULT_PORT};
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_model::settings::{Edit, Settings, mask_values};
 use serde::{Deserialize, Serialize};

@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;
 use anyhow::{Context as _, bail};

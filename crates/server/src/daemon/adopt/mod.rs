@@ -24,11 +24,11 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_managers::find_save_risk;
 use aegis_updates_host_managers::service::detect::DetectedManager;
 use aegis_updates_host_managers::service::systemd;
 use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::command_line::CommandLine;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::command_line::CommandLine;
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::address::host_of;

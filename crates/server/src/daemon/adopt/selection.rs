@@ -1,8 +1,8 @@
 //! Chooses the databases that `adopt --set-up` includes. Any user can start an Aegis server, so a
 //! process must be related to the others to become a node of their cluster. All functions block.
 
+use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_managers::service::detect::DetectedManager;
-use aegis_updates_host_os::process::command_line::CommandLine;
 use anyhow::bail;
 
 use super::describes;

@@ -3,9 +3,10 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use crate::process::launch::{Launch, argument};
+use aegis_updates_host_os::process::launch::{Launch, argument};
 
 pub const DEFAULT_PORT: &str = "9090";
+pub const AEGIS_PORT_FLAGS: [&str; 2] = ["--port", "-p"];
 const DATA_DIR: [&str; 2] = ["--data-dir", "-d"];
 
 /// Paths are relative to the database's working directory.
@@ -31,7 +32,7 @@ impl CommandLine {
         let peers = peers.split(',').map(str::trim).filter(|it| !it.is_empty());
         Self {
             host: host.as_ref().map(SocketAddr::ip),
-            port: value(&["--port", "-p"]),
+            port: value(&AEGIS_PORT_FLAGS),
             data_dir: value(&DATA_DIR).map(PathBuf::from),
             node_id: value(&["--node-id"]),
             node_name: value(&["--node-name"]),
