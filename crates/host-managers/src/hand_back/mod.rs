@@ -24,6 +24,10 @@ use crate::service::relocation::Relocation;
 use crate::service::systemd::drop_in::DropIn;
 use crate::service::systemd::{Systemd, program};
 
+/// The warning for a node that leaves while the built-in supervisor may run its database.
+pub const UNSUPERVISED_WARNING: &str =
+    "the database will not be restarted after a crash unless systemd or PM2 manages it";
+
 /// Something that the operator still has to do.
 #[derive(Debug)]
 #[non_exhaustive]

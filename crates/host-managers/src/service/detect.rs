@@ -48,6 +48,22 @@ pub enum DetectedManager {
     },
 }
 
+impl DetectedManager {
+    /// Whether an external manager with a dedicated backend runs the database.
+    pub fn is_service(&self) -> bool {
+        matches!(self, Self::Systemd { .. } | Self::Pm2 { .. })
+    }
+
+    /// Returns a name for messages, such as `systemd (aegis.service)`, if `is_service` is true.
+    pub fn service_name(&self) -> Option<String> {
+        match self {
+            Self::Systemd { unit } => Some(format!("systemd ({unit})")),
+            Self::Pm2 { name, .. } => Some(format!("PM2 ({name})")),
+            _ => None,
+        }
+    }
+}
+
 /// Returns the nearest ancestor of `pid` that is a process manager, or else its systemd unit.
 /// Blocking.
 pub fn detect_manager(pid: u32) -> DetectedManager {

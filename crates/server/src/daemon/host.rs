@@ -12,7 +12,10 @@ use std::time::Duration;
 use aegis_updates_host::{protection, supervisor};
 use aegis_updates_host_database::adapter;
 use aegis_updates_host_database::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
+use aegis_updates_host_managers::service::configured::ConfiguredService;
 use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
+use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;
+use aegis_updates_host_managers::service::pm2::home::default_pm2_home;
 use aegis_updates_host_managers::{
     CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd,
 };
@@ -127,11 +130,23 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
     Ok(Arc::new(adapter))
 }
 
-/// Returns PM2's application `name`, with the configured ecosystem file.
-pub(crate) fn pm2(config: &Config, config_path: &Path, name: String, home: PathBuf) -> Pm2 {
-    let directory = DataDirectory::of(config).data_checks();
-    let file = config.database.ecosystem(config_path);
-    Pm2::new(name, home).with_ecosystem(file.map(|it| it.recorded_in(&directory)))
+/// Returns the service that the configuration names.
+pub(crate) fn configured_service(database: &Database) -> Option<ConfiguredService> {
+    let unit = database.unit.clone();
+    match database.manager? {
+        Manager::Systemd => Some(ConfiguredService::Systemd { unit }),
+        Manager::Pm2 => Some(ConfiguredService::Pm2 {
+            name: unit,
+            home: database.pm2_home.clone(),
+        }),
+        Manager::Own | Manager::Command => None,
+    }
+}
+
+/// Returns the configured ecosystem file, with the daemon's own baseline.
+pub(crate) fn ecosystem(config: &Config, config_path: &Path) -> Option<EcosystemFile> {
+    let file = config.database.ecosystem(config_path)?;
+    Some(file.recorded_in(&DataDirectory::of(config).data_checks()))
 }
 
 /// Builds the configured process manager, or detects one if none is configured. Blocking.
@@ -182,7 +197,7 @@ pub(crate) fn process_manager(
                 .pm2_home
                 .or_else(|| default_pm2_home(database.user.as_deref()));
             let home = home.ok_or(Error::Pm2Home)?;
-            let pm2 = pm2(config, config_path, selection.unit, home);
+            let pm2 = Pm2::new(selection.unit, home).with_ecosystem(ecosystem(config, config_path));
             external(ExternalManager::new(pm2, install, ledger))
         }
         Manager::Command => {
@@ -259,19 +274,6 @@ impl ManagerSelection {
     }
 }
 
-/// Returns the default `PM2_HOME` of `user`, or of the daemon's user.
-fn default_pm2_home(user: Option<&str>) -> Option<PathBuf> {
-    let home = match user {
-        None => std::env::var_os("HOME")?.into(),
-        Some(user) => {
-            let entry = command_output("getent", &["passwd", user])?;
-            // The sixth field of a passwd entry is the home directory.
-            PathBuf::from(entry.split(':').nth(5)?)
-        }
-    };
-    Some(home.join(".pm2"))
-}
-
 /// The database's TCP port on this host.
 pub fn port(config: &Config) -> Option<u16> {
     let address = database_endpoint(&config.database.address).ok()?;
@@ -329,13 +331,6 @@ pub(super) fn lookup_user(user: &str) -> Result<Owner, Error> {
     users::lookup(user).ok_or_else(|| Error::UnknownUser {
         user: user.to_owned(),
     })
-}
-
-/// Runs a command and returns its trimmed standard output if it succeeds.
-fn command_output(program: &str, arguments: &[&str]) -> Option<String> {
-    let output = std::process::Command::new(program).args(arguments).output();
-    let output = output.ok().filter(|output| output.status.success())?;
-    Some(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
 /// Returns the configuration problems that would stop the daemon or fail an update on this host.

@@ -9,8 +9,8 @@ use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::protection;
 use aegis_updates_host::protection::secrets::{self, stop_unit};
 use aegis_updates_host_database::copies;
-use aegis_updates_host_managers::hand_back::{self, Step};
-use aegis_updates_host_managers::service::relocation::Relocation;
+use aegis_updates_host_managers::hand_back::{self, Step, UNSUPERVISED_WARNING};
+use aegis_updates_host_managers::service::configured::ConfiguredService;
 use aegis_updates_host_os::installation::marker;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_release::binary;
@@ -18,6 +18,7 @@ use aegis_updates_model::data::status::LostData;
 use aegis_updates_node::host_machine::Ledger;
 
 use super::data_directory::DataDirectory;
+use super::host;
 use super::identity::{self, Identity};
 use super::neighbors;
 use super::own_files::OwnDirectory;
@@ -106,12 +107,18 @@ pub async fn unacknowledged_losses(config: &Config, path: &Path) -> Vec<LostData
     losses
 }
 
+/// Returns a warning if the built-in supervisor may run the database.
+pub fn supervision_warning(config: &Config) -> Option<&'static str> {
+    let is_supervised = config.database.manager.is_none_or(|it| it == Manager::Own);
+    is_supervised.then_some(UNSUPERVISED_WARNING)
+}
+
 /// Returns the database's service to the operator, and keeps the daemon's state. The daemon must not
 /// be running.
 pub async fn hand_back(config: &Config, path: &Path) -> anyhow::Result<Vec<Step>> {
     let database = &config.database;
     let steps = hand_back::run(
-        service(database),
+        host::configured_service(database).and_then(ConfiguredService::into_relocation),
         database.ecosystem(path),
         &database.install(),
     )
@@ -120,18 +127,6 @@ pub async fn hand_back(config: &Config, path: &Path) -> anyhow::Result<Vec<Step>
     let steps = steps.map_err(anyhow::Error::msg)?;
     stop_unit::remove(config.node.name.as_str()).await?;
     Ok(steps)
-}
-
-fn service(database: &Database) -> Option<Relocation> {
-    let unit = database.unit.clone()?;
-    match database.manager? {
-        Manager::Systemd => Some(Relocation::Systemd { unit }),
-        Manager::Pm2 => Some(Relocation::Pm2 {
-            name: unit,
-            home: database.pm2_home.clone()?,
-        }),
-        _ => None,
-    }
 }
 
 /// Reports the departures of one host.

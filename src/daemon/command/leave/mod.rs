@@ -10,13 +10,12 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Exit, Globals};
-use aegis_updates_server::config::database::Manager;
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::daemon::Identity;
 use aegis_updates_server::daemon::adopt::installed_paths;
 use aegis_updates_server::daemon::doctor::is_daemon_running;
 use aegis_updates_server::daemon::leave::{
-    describe, leave, unacknowledged_losses, unimported_export,
+    describe, leave, supervision_warning, unacknowledged_losses, unimported_export,
 };
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 
@@ -50,16 +49,8 @@ pub async fn run(path: &Path, globals: &Globals) -> Result<(), Exit> {
             );
         }
     }
-    let is_supervised = |it: &Node| {
-        it.config
-            .database
-            .manager
-            .is_none_or(|it| it == Manager::Own)
-    };
-    if nodes.iter().any(is_supervised) {
-        note!(
-            "warning: the database will not be restarted after a crash unless systemd or PM2 manages it"
-        );
+    if let Some(warning) = nodes.iter().find_map(|it| supervision_warning(&it.config)) {
+        note!("warning: {warning}");
     }
     if !globals.yes && !stdin().is_terminal() {
         note!("Nothing was changed. To continue, run this command in a terminal, or add `--yes`.");

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use aegis_updates_host_managers::service::detect::DetectedManager;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_server::daemon::adopt::{Adoption, DetectedNode, GeneratedConfig, OtherHost};
 
@@ -38,11 +37,10 @@ pub fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Role) -> 
         false => "Found on this host:\n".to_owned(),
     };
     for node in &nodes {
-        let manager = match &node.manager {
-            DetectedManager::Systemd { unit } => format!("systemd ({unit})"),
-            DetectedManager::Pm2 { name, .. } => format!("PM2 ({name})"),
-            _ => "to be managed by the built-in supervisor".to_owned(),
-        };
+        let manager = node.manager.service_name();
+        let manager = manager
+            .as_deref()
+            .unwrap_or("to be managed by the built-in supervisor");
         let data = match &node.data_dir {
             Some(directory) => format!("data in {}", directory.display()),
             None => "no --data-dir".to_owned(),

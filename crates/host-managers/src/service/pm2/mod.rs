@@ -4,11 +4,13 @@
 //! It runs `pm2` as the user who owns the PM2 daemon, and only while that daemon is running.
 //! It never starts a PM2 daemon.
 
+pub(crate) mod adoption;
 mod advice;
 mod daemon;
 pub(crate) mod dump;
 pub mod ecosystem;
 pub mod edits;
+pub mod home;
 mod kill_timeout;
 mod log;
 mod program;

@@ -5,8 +5,6 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use aegis_updates_host_managers::service::detect::DetectedManager;
-
 use super::discovery::RunningDatabase;
 
 const SET_ID_BITS: u32 = 0o6000;
@@ -27,9 +25,7 @@ pub(super) enum Untrusted {
 pub(super) fn check(database: &RunningDatabase) -> Result<(), Untrusted> {
     let mut paths = vec![database.binary.clone(), database.launch.working_dir.clone()];
     paths.extend(database.data_dir());
-    if let DetectedManager::Pm2 { name, home } = &database.manager {
-        paths.extend([name.into(), home.clone()]);
-    }
+    paths.extend(database.manager.claimed_names());
     if paths
         .iter()
         .any(|it| it.to_string_lossy().contains(char::is_control))
@@ -37,7 +33,7 @@ pub(super) fn check(database: &RunningDatabase) -> Result<(), Untrusted> {
         return Err(Untrusted::Unprintable);
     }
     // Root wrote the unit, which may give the service a user namespace and mounts of its own.
-    if matches!(database.manager, DetectedManager::Systemd { .. }) {
+    if database.manager.is_defined_by_root() {
         return Ok(());
     }
     let (pid, user) = (database.pid, database.user());

@@ -14,7 +14,7 @@ use anyhow::{Context as _, bail};
 
 use super::profile::{Profile, is_loopback};
 use crate::config::Config;
-use crate::config::database::Manager;
+use crate::daemon::host;
 
 /// The name of the database's binary, and its default port.
 const BINARY_NAME: &str = "aegis-server";
@@ -209,21 +209,11 @@ impl RunningDatabase {
     /// Returns whether it has the configured service or user. Any process can have a node's port
     /// and binary.
     pub(super) fn is_started_as(&self, config: &Config) -> bool {
-        let configured = &config.database;
-        let service = configured.unit.as_deref().unwrap_or_default();
-        match (configured.manager.unwrap_or(Manager::Own), &self.manager) {
-            (Manager::Systemd, DetectedManager::Systemd { unit }) => {
-                unit.trim_end_matches(".service") == service.trim_end_matches(".service")
-            }
-            (Manager::Pm2, DetectedManager::Pm2 { name, home }) => {
-                name == service && configured.pm2_home.as_ref().is_none_or(|it| it == home)
-            }
-            (Manager::Systemd | Manager::Pm2, _) => false,
-            _ => {
-                let user = configured.user.as_deref().unwrap_or("0");
-                user == self.user().to_string() || user == self.user_name()
-            }
+        if let Some(service) = host::configured_service(&config.database) {
+            return service.is(&self.manager);
         }
+        let user = config.database.user.as_deref().unwrap_or("0");
+        user == self.user().to_string() || user == self.user_name()
     }
 
     pub fn data_dir(&self) -> Option<PathBuf> {
@@ -245,27 +235,10 @@ impl RunningDatabase {
 
     /// Describes the process and its manager, as lines to show the user.
     pub fn describe(&self) -> Vec<String> {
-        const UNMANAGED: &str =
-            "Once the daemon is running, it will restart the database after a crash.";
-        let manager = match &self.manager {
-            DetectedManager::Systemd { unit } => {
-                format!("It is managed by systemd ({unit}), which will continue to manage it.")
-            }
-            DetectedManager::Pm2 { name, .. } => {
-                format!("It is managed by PM2 ({name}), which will continue to manage it.")
-            }
-            DetectedManager::Builtin => "It is managed by the built-in supervisor.".to_owned(),
-            DetectedManager::Other { program } => format!("It is managed by `{program}`."),
-            DetectedManager::Unmanaged => format!("It has no process manager. {UNMANAGED}"),
-            DetectedManager::InsideUnit { unit } => format!(
-                "It runs inside {unit}, but that unit does not appear to have started it. {UNMANAGED} If {unit} does \
-                 manage it, set database.manager = \"systemd\" and database.unit = \"{unit}\"."
-            ),
-        };
         let (program, port) = (self.binary.display(), self.port);
         vec![
             format!("Found {program} (PID {}) on port {port}.", self.pid),
-            manager,
+            self.manager.describe(),
         ]
     }
 }

@@ -1,11 +1,9 @@
 //! The steps with which an operator gives a node its own copy of a shared binary. They change only
 //! the binary's path, and keep the node's arguments. All functions block.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use aegis_updates_host_managers::pm2_shell_command;
-use aegis_updates_host_managers::service::detect::DetectedManager;
-use aegis_updates_host_managers::service::systemd::{self, drop_in_command};
+use aegis_updates_host_managers::service::manual_move::ManualMove;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::system::shell::shell_quote;
 
@@ -15,11 +13,9 @@ use super::discovery::RunningDatabase;
 const SECRETS_SCRIPT: &str = "/usr/share/doc/aegis-updates/docs/runbooks/vault.py";
 
 fn keeps_secrets(database: &RunningDatabase) -> bool {
-    let is_managed = matches!(
-        database.manager,
-        DetectedManager::Systemd { .. } | DetectedManager::Pm2 { .. }
-    );
-    is_managed && database.profile.is_none() && Path::new(SECRETS_SCRIPT).exists()
+    database.manager.is_service()
+        && database.profile.is_none()
+        && Path::new(SECRETS_SCRIPT).exists()
 }
 
 /// Returns what the restarts lose, on a line of its own.
@@ -56,85 +52,20 @@ pub(super) fn of(database: &RunningDatabase) -> String {
         "install -d {} && cp -p {original} {copy}",
         quote(&directory)
     ));
-    match &database.manager {
-        DetectedManager::Systemd { unit } => {
-            lines.push(edit_unit(database, unit, &copy));
-            lines.push(with_secrets(database, &format!("systemctl restart {unit}")));
-        }
-        DetectedManager::Pm2 { name, home } => lines.extend(pm2_steps(database, name, home, &copy)),
-        _ => lines.push(format!(
-            "# Stop process {} with SIGTERM, and start {copy} with the same arguments",
-            database.pid
-        )),
-    }
+    lines.extend(database.manager.manual_steps(&ManualMove {
+        pid: database.pid,
+        launch: &database.launch,
+        hides_launch: database.profile.as_ref().is_some_and(|it| it.hides_launch),
+        copy: &copy,
+        runs: &|path| database.runs(path),
+        wrap_restart: &|restart| with_secrets(database, restart),
+    }));
     // Indented lines are never wrapped.
     lines.join("\n  ")
 }
 
 fn quote(path: &Path) -> String {
     shell_quote(&path.to_string_lossy())
-}
-
-/// Returns the command that changes the unit, or else a comment that describes the edit.
-fn edit_unit(database: &RunningDatabase, unit: &str, copy: &str) -> String {
-    let arguments = &database.launch.arguments;
-    // The database's user chooses its arguments, and a line break would add a setting to the unit.
-    let is_printable = !arguments.concat().contains(char::is_control);
-    // A process title has overwritten the arguments, so only the unit still has them.
-    let hides_launch = database.profile.as_ref().is_some_and(|it| it.hides_launch);
-    let is_direct = || systemd::program::query(unit).is_some_and(|it| database.runs(&it));
-    if hides_launch || !is_printable || !is_direct() {
-        return format!(
-            "# Run `systemctl edit --full {unit}`, and make ExecStart= or its wrapper start {copy}. Keep the arguments"
-        );
-    }
-    // systemd would expand `%` and `$`.
-    let escape = |word: &String| shell_quote(word).replace('%', "%%").replace('$', "$$");
-    let arguments: Vec<String> = arguments.iter().map(escape).collect();
-    let settings = format!("ExecStart=\nExecStart={copy} {}", arguments.join(" "));
-    drop_in_command(unit, "binary", &settings)
-}
-
-fn pm2_steps(database: &RunningDatabase, name: &str, home: &Path, copy: &str) -> Vec<String> {
-    let (name, pm2) = (shell_quote(name), pm2_shell_command(home));
-    let environment = &database.launch.environment;
-    let script = environment.get("pm_exec_path").map(PathBuf::from);
-    let script = script.unwrap_or_default();
-    let is_whole_command = script.ends_with("bash") || script.ends_with("sh");
-    if !database.runs(&script) && !is_whole_command {
-        // `pm2 restart` keeps the application's arguments, variables and directory.
-        return vec![
-            format!(
-                "# Find where the program that PM2 runs ({}) names the binary, and make it start {copy}",
-                quote(&script).replace(char::is_control, " ")
-            ),
-            format!(
-                "# for this node, with the same arguments. PM2 sets the variable `name` to {name} for it"
-            ),
-            with_secrets(
-                database,
-                &format!("{pm2} restart {name} --kill-timeout 300000"),
-            ),
-        ];
-    }
-    // PM2 defaults to the caller's directory, which would change a relative `--data-dir`.
-    let directory = quote(&database.launch.working_dir);
-    // The first restart raises the timeout, so that `delete` lets the database save its data.
-    let recreate = format!(
-        "{pm2} restart {name} --kill-timeout 300000 && {pm2} delete {name} && \
-         {pm2} start \"$file\" --only {name} --cwd {directory} && {pm2} save"
-    );
-    vec![
-        format!(
-            "# In your ecosystem file, replace the binary in `script` of {name} with {copy}, and keep the arguments"
-        ),
-        "# Replace ECOSYSTEM_FILE with the path of that file".to_owned(),
-        // A wrong file name must fail before the restart.
-        format!(
-            "file=$(realpath -e ECOSYSTEM_FILE) && {}",
-            with_secrets(database, &recreate)
-        ),
-    ]
 }
 
 /// Saves the secrets before `restart`, and restores them after it.
@@ -154,6 +85,9 @@ fn with_secrets(database: &RunningDatabase, restart: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+
+    use aegis_updates_host_managers::service::detect::DetectedManager;
     use aegis_updates_host_os::process::launch::Launch;
 
     use super::super::profile::Profile;

@@ -9,7 +9,6 @@
 mod claims;
 pub mod credentials;
 mod discovery;
-mod ecosystem;
 mod manual_steps;
 mod naming;
 mod node;
@@ -24,10 +23,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_database::adapter::aegis::command_line::AEGIS_PORT_FLAGS;
 use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 use aegis_updates_host_managers::find_save_risk;
+use aegis_updates_host_managers::service::adoption::path_outside_service;
 use aegis_updates_host_managers::service::detect::DetectedManager;
-use aegis_updates_host_managers::service::systemd;
+use aegis_updates_host_managers::service::diagnosis::check_no_rival_unit;
 use aegis_updates_host_os::installation::install::Install;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::process::proc;
@@ -43,7 +44,6 @@ pub use self::node::DetectedNode;
 pub use self::other_hosts::{OtherHost, describe_split, find_daemons};
 use self::ports::{LISTENERS, Ports};
 pub use self::shared_binary::write_binary_paths;
-use super::database_setup::check_no_rival_unit;
 use super::systemd_unit::instance_name;
 use crate::config::check::host_is_local;
 use crate::config::{Config, load};
@@ -246,14 +246,10 @@ fn check_supported(database: &RunningDatabase) -> anyhow::Result<()> {
             "Valkey on port {port} runs in {mode} mode, which aegis-updates does not support. Nothing was changed"
         );
     }
-    if let DetectedManager::Other { program } = &database.manager {
-        bail!(
-            "the database on port {port} is managed by `{program}`, which `adopt` does not support. Nothing was \
-             changed. Run it in a system unit or under PM2, or write the configuration manually with \
-             database.manager = \"command\"; `aegis-updates config example` prints a template"
-        );
+    if let Some(obstacle) = database.manager.adoption_obstacle(port) {
+        bail!("{obstacle}");
     }
-    if let DetectedManager::Systemd { unit } = &database.manager
+    if let Some(unit) = database.manager.restart_group()
         && let Some(other) = (find_databases(None).unwrap_or_default().into_iter())
             .find(|it| it.manager == database.manager && it.port != port && it.pid != database.pid)
     {
@@ -263,19 +259,20 @@ fn check_supported(database: &RunningDatabase) -> anyhow::Result<()> {
             other.port
         );
     }
-    if let Some(problem) = check_no_rival_unit(database.pid, port) {
+    if let Some(problem) = check_no_rival_unit(database.pid, port, &AEGIS_PORT_FLAGS) {
         bail!("{problem}. Nothing was changed");
     }
-    let has_unit = matches!(database.manager, DetectedManager::Systemd { .. });
     match &database.profile {
         None if !database.is_aegis() => bail!(
             "`adopt` does not know the database {binary} on port {port}; it recognizes Aegis, etcd and Valkey. \
              Write the configuration manually; `aegis-updates config example` prints a template"
         ),
-        Some(profile) if profile.hides_launch && !has_unit => bail!(
-            "Valkey on port {port} has overwritten its arguments with a process title, so the daemon could not \
+        Some(profile) if profile.hides_launch && !database.manager.supports_process_title() => {
+            bail!(
+                "Valkey on port {port} has overwritten its arguments with a process title, so the daemon could not \
              restart it. Add `set-proc-title no` to its configuration file, restart it and run `adopt` again"
-        ),
+            )
+        }
         _ => Ok(()),
     }
 }
@@ -370,13 +367,8 @@ fn generate(
         set_string(&mut database_table, "node_id", node_id);
     }
     if let Some(certificate) = tls_certificate {
-        // Only the unit can see a certificate from `LoadCredential=`.
-        let source = systemd::credentials::sources(database.pid).remove(&certificate);
-        set_string(
-            &mut database_table,
-            "ca_file",
-            source.unwrap_or(certificate).display(),
-        );
+        let source = path_outside_service(database.pid, certificate);
+        set_string(&mut database_table, "ca_file", source.display());
     }
     if exports_at_shutdown {
         database_table.insert("export_at_shutdown".to_owned(), Value::Boolean(true));
@@ -398,19 +390,22 @@ fn generate(
         summary.push("warning: it has no --data-dir, so any restart loses all its data. A roll that would lose any needs `--accept-loss`.".to_owned());
     }
     // With the built-in supervisor, the data directory is already in the configured arguments.
-    let has_external_manager = matches!(
-        database.manager,
-        DetectedManager::Systemd { .. } | DetectedManager::Pm2 { .. }
-    );
-    if let Some(data_dir) = data_dir.filter(|_| has_external_manager) {
+    if let Some(data_dir) = data_dir.filter(|_| database.manager.is_service()) {
         set_string(&mut database_table, "data_dir", data_dir.display());
     }
-    let environment = configure_manager(&mut database_table, database, &path)?;
-    if matches!(database.manager, DetectedManager::Pm2 { .. }) && !is_adopted {
-        summary.push(ecosystem::describe(
-            database_table.get("ecosystem_file").and_then(Value::as_str),
-        ));
-    }
+    let environment = match database
+        .manager
+        .adopt(&database.launch, &database.binary, &path)
+    {
+        Some(service) => {
+            for (key, value) in service.keys {
+                set_string(&mut database_table, key, value);
+            }
+            summary.extend(service.note.filter(|_| !is_adopted));
+            service.baseline
+        }
+        None => configure_supervisor(&mut database_table, database, &path)?,
+    };
     // Assemble the file, omitting empty tables.
     let mut document = Table::new();
     for (key, table) in [
@@ -490,58 +485,40 @@ fn configure_install(
     })
 }
 
-/// Adds the process manager's settings to the `[database]` table. For the built-in supervisor,
-/// these include everything needed to start the database the same way. Returns the environment
-/// file, if one is needed.
-fn configure_manager(
+/// Adds everything that the built-in supervisor needs to start the database the same way to the
+/// `[database]` table. Returns the environment file, if one is needed.
+fn configure_supervisor(
     database_table: &mut Table,
     database: &RunningDatabase,
     config: &Path,
 ) -> anyhow::Result<Option<(PathBuf, String)>> {
-    match &database.manager {
-        DetectedManager::Systemd { unit } => {
-            set_string(database_table, "manager", "systemd");
-            set_string(database_table, "unit", unit);
-        }
-        DetectedManager::Pm2 { name, home } => {
-            set_string(database_table, "manager", "pm2");
-            set_string(database_table, "unit", name);
-            set_string(database_table, "pm2_home", home.display());
-            if let Some((file, evaluation)) = ecosystem::find(database, name, home, config) {
-                set_string(database_table, "ecosystem_file", file.path.display());
-                return Ok(Some((file.adopted, evaluation)));
-            }
-        }
-        DetectedManager::Other { program } => bail!("`adopt` does not support `{program}`"),
-        DetectedManager::Builtin
-        | DetectedManager::Unmanaged
-        | DetectedManager::InsideUnit { .. } => {
-            let launch = &database.launch;
-            // "own" selects the daemon's built-in supervisor.
-            set_string(database_table, "manager", "own");
-            let argument_values = launch.arguments.iter().cloned().map(Value::String);
-            database_table.insert(
-                "arguments".to_owned(),
-                Value::Array(argument_values.collect()),
-            );
-            set_string(database_table, "working_dir", launch.working_dir.display());
-            if database.user() != 0 {
-                set_string(database_table, "user", database.user_name());
-            }
-            // Write each variable as `NAME="value"`, escaped as in a double-quoted shell string.
-            let lines = launch.database_variables().map(|(name, value)| {
-                let value = value.replace('\\', "\\\\").replace('"', "\\\"");
-                let value = value.replace('`', "\\`").replace('$', "\\$");
-                format!("{name}=\"{value}\"\n")
-            });
-            let lines: String = lines.collect();
-            if !lines.is_empty() {
-                let name = instance_name(config).unwrap_or_else(|| "database".to_owned());
-                let path = files::parent(config).join(format!("{name}.env"));
-                set_string(database_table, "environment_file", path.display());
-                return Ok(Some((path, lines)));
-            }
-        }
+    if let DetectedManager::Other { program } = &database.manager {
+        bail!("`adopt` does not support `{program}`");
+    }
+    let launch = &database.launch;
+    // "own" selects the daemon's built-in supervisor.
+    set_string(database_table, "manager", "own");
+    let argument_values = launch.arguments.iter().cloned().map(Value::String);
+    database_table.insert(
+        "arguments".to_owned(),
+        Value::Array(argument_values.collect()),
+    );
+    set_string(database_table, "working_dir", launch.working_dir.display());
+    if database.user() != 0 {
+        set_string(database_table, "user", database.user_name());
+    }
+    // Write each variable as `NAME="value"`, escaped as in a double-quoted shell string.
+    let lines = launch.database_variables().map(|(name, value)| {
+        let value = value.replace('\\', "\\\\").replace('"', "\\\"");
+        let value = value.replace('`', "\\`").replace('$', "\\$");
+        format!("{name}=\"{value}\"\n")
+    });
+    let lines: String = lines.collect();
+    if !lines.is_empty() {
+        let name = instance_name(config).unwrap_or_else(|| "database".to_owned());
+        let path = files::parent(config).join(format!("{name}.env"));
+        set_string(database_table, "environment_file", path.display());
+        return Ok(Some((path, lines)));
     }
     Ok(None)
 }

@@ -2,7 +2,6 @@
 //! process must be related to the others to become a node of their cluster. All functions block.
 
 use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_managers::service::detect::DetectedManager;
 use anyhow::bail;
 
 use super::describes;
@@ -74,11 +73,13 @@ impl Candidate {
             port: database.port,
             user: database.user(),
             peer_ports: peers.iter().filter_map(port_of).collect(),
-            has_unit: matches!(database.manager, DetectedManager::Systemd { .. }),
-            standing: match database.manager {
-                _ if is_adopted => Standing::Adopted,
-                DetectedManager::Systemd { .. } | DetectedManager::Pm2 { .. } => Standing::Managed,
-                _ => Standing::Unmanaged,
+            has_unit: database.manager.is_defined_by_root(),
+            standing: if is_adopted {
+                Standing::Adopted
+            } else if database.manager.is_service() {
+                Standing::Managed
+            } else {
+                Standing::Unmanaged
             },
         }
     }

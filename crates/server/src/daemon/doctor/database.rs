@@ -3,10 +3,8 @@
 use std::path::Path;
 
 use aegis_updates_host_database::adapter;
-use aegis_updates_host_managers::pm2_shell_command;
 use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
 use aegis_updates_host_os::process::subprocess;
-use aegis_updates_host_os::system::shell::shell_quote;
 
 use crate::config::Config;
 use crate::config::database::Manager;
@@ -62,39 +60,25 @@ pub(super) async fn check_process_manager(config: &Config, path: &Path) -> Optio
             status.drift.or(status.problem)
         }
         Ok(None) => {
-            let unit = shell_quote(config.database.unit.as_deref().unwrap_or("NAME"));
-            let (start, log) = match config.database.manager {
-                Some(Manager::Systemd) => {
-                    ("systemctl start".to_owned(), "journalctl -u".to_owned())
-                }
-                Some(Manager::Pm2) => {
-                    let home = config.database.pm2_home.as_deref();
-                    let pm2 = home.map_or_else(|| "pm2".to_owned(), pm2_shell_command);
-                    (format!("{pm2} start"), format!("{pm2} logs"))
-                }
-                _ => return Some("the database is not running".to_owned()),
+            let Some(service) = host::configured_service(&config.database) else {
+                return Some("the database is not running".to_owned());
             };
             Some(if manager.manager_status().await.stopped_by_operator {
-                format!(
-                    "the database was stopped outside aegis-updates. Start it with `{start} {unit}`"
-                )
+                let start = service.start_command();
+                format!("the database was stopped outside aegis-updates. Start it with `{start}`")
             } else {
-                format!("the database is not running. Run `{log} {unit}` to find the cause")
+                let log = service.log_command();
+                format!("the database is not running. Run `{log}` to find the cause")
             })
         }
     }
 }
 
 pub(super) async fn check_kill_timeout(config: &Config, path: &Path) -> Option<String> {
-    let database = &config.database;
-    database.manager.filter(|it| *it == Manager::Pm2)?;
-    let pm2 = host::pm2(
-        config,
-        path,
-        database.unit.clone()?,
-        database.pm2_home.clone()?,
-    );
-    pm2.kill_timeout_warning().await
+    let service = host::configured_service(&config.database)?;
+    service
+        .kill_timeout_warning(host::ecosystem(config, path))
+        .await
 }
 
 pub(super) fn check_manager_supported(pid: u32) -> Option<String> {

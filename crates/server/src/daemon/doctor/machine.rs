@@ -3,6 +3,8 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use aegis_updates_host_database::adapter::aegis::command_line::AEGIS_PORT_FLAGS;
+use aegis_updates_host_managers::service::diagnosis::check_no_rival_unit;
 use aegis_updates_host_managers::service::systemd::unit_of;
 use aegis_updates_host_os::installation::install::Install;
 use aegis_updates_host_os::process::proc;
@@ -16,7 +18,6 @@ use crate::config::check::host_is_local;
 use crate::config::database::Manager;
 use crate::config::{Config, Listen};
 use crate::daemon::data_directory::DataDirectory;
-use crate::daemon::database_setup::check_no_rival_unit;
 use crate::daemon::host;
 use crate::daemon::systemd_unit::DaemonUnit;
 
@@ -91,7 +92,8 @@ fn check_sandbox(config: &Config, unit: &DaemonUnit) -> Option<String> {
 fn check_rival_unit(config: &Config) -> Option<String> {
     let is_supervised = config.database.manager.is_none_or(|it| it == Manager::Own);
     let port = host::port(config).filter(|_| is_supervised)?;
-    check_no_rival_unit(proc::find_database(&config.database.install(), port)?, port)
+    let pid = proc::find_database(&config.database.install(), port)?;
+    check_no_rival_unit(pid, port, &AEGIS_PORT_FLAGS)
 }
 
 fn check_binary_not_shared(config: &Config) -> Option<String> {

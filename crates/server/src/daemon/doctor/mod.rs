@@ -22,6 +22,7 @@ use aegis_updates_cluster::advice::wait_reasons::WaitKind;
 use aegis_updates_host::availability::checks::CheckFailure;
 use aegis_updates_host::protection::secrets::{names, remaining_export};
 use aegis_updates_host_database::adapter;
+use aegis_updates_host_managers::service::detect::detect_manager;
 use aegis_updates_host_os::installation::marker;
 use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files;
@@ -278,7 +279,7 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     };
     let expiring = super::certificates::describe(config, path, WaitKind::Offer);
     let setup = super::database_setup::warnings(config, pid).await;
-    let boot = pid.and_then(super::database_setup::boot_warning);
+    let boot = pid.and_then(|pid| detect_manager(pid).boot_warning());
     let obstacle = match config.database.adapter {
         Adapter::Aegis => {
             aegis_updates_host::protection::find_obstacle(host_and_port(&config.database.address))

@@ -5,6 +5,8 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
+use aegis_updates_host_managers::service::diagnosis::ARGUMENT_LOCATIONS;
+
 /// A `host:port`, as this host resolves it.
 #[derive(Clone)]
 pub(super) struct Address {
@@ -42,9 +44,8 @@ pub(super) struct Member {
 pub(super) enum Problem {
     #[error(
         "{receiver} receives no SQL writes from {}, whose --peers does not list it. Add {address} to that \
-         argument, in the systemd unit (then run `systemctl daemon-reload` on that host), PM2's ecosystem file \
-         or config.toml. Then run `aegis-updates restart --nodes {} --allow-drift`. Aegis does not send earlier \
-         writes, so also copy the tables: see \"Add a node\" in docs/guides/host-maintenance.md",
+         argument, in {ARGUMENT_LOCATIONS}. Then run `aegis-updates restart --nodes {} --allow-drift`. Aegis does \
+         not send earlier writes, so also copy the tables: see \"Add a node\" in docs/guides/host-maintenance.md",
         .senders.join(", "), .senders.join(",")
     )]
     Unlisted {
