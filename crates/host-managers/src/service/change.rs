@@ -89,6 +89,15 @@ impl ServiceChange {
         matches!(self, Self::GuardStop { guard, .. } if *guard == StopGuard::LongerTimeout)
     }
 
+    /// Whether the manager's cached status is outdated afterwards. A query of PM2 is slow, and an edit
+    /// of its saved list does not change the result.
+    pub fn changes_status(&self) -> bool {
+        !matches!(
+            self,
+            Self::Move(Relocation::Pm2 { .. }) | Self::RestoreSaved(_)
+        )
+    }
+
     /// Fails if `apply` would. Changes nothing. `probe` are the arguments with which the database's
     /// binary exits at once.
     pub async fn check(&self, install: &Install, probe: &[String]) -> Result<(), ChangeError> {

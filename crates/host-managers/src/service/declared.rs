@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_model::settings::Edit;
 
 use super::pm2::StoredApp;
 
@@ -10,6 +11,18 @@ pub enum Declared {
     Nothing,
     Unit(Box<UnitStart>),
     Pm2(Box<StoredApp>),
+}
+
+impl Declared {
+    /// Returns how the manager would start the database with the settings that it has now, if that is
+    /// known. `running` supplies what the manager does not report.
+    pub fn into_launch(self, running: &Launch) -> Option<Launch> {
+        match self {
+            Self::Nothing => None,
+            Self::Unit(start) => start.launch.ok(),
+            Self::Pm2(stored) => Some(stored.launch(running, &Edit::default())),
+        }
+    }
 }
 
 #[non_exhaustive]

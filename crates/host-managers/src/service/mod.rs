@@ -12,6 +12,7 @@ pub(crate) mod declared;
 pub mod detect;
 pub mod diagnosis;
 pub mod manual_move;
+pub mod owning_units;
 pub mod pm2;
 pub mod relocation;
 pub mod systemd;

@@ -7,7 +7,7 @@
 
 use std::sync::atomic::Ordering;
 
-use aegis_updates_host_managers::service::relocation::Relocation;
+use aegis_updates_host_managers::service::diagnosis::UNSAVED_START_WARNING;
 use aegis_updates_host_managers::{ServiceChange, ServiceNeeds};
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_model::data::unknown::Unknown;
@@ -107,7 +107,7 @@ impl Executor {
         if let Some(change) = self.process.unsaved_start().await
             && let Err(why) = self.run_job::<()>(Job::ChangeService(change)).await
         {
-            tracing::warn!(%why, "PM2 will not start the database at boot until you run `pm2 save`");
+            tracing::warn!(%why, "{UNSAVED_START_WARNING}");
         }
     }
 
@@ -144,11 +144,7 @@ impl Executor {
     }
 
     pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), Unknown> {
-        // A query of PM2 is slow, and an edit of its saved list does not change the result.
-        let changes_status = !matches!(
-            change,
-            ServiceChange::Move(Relocation::Pm2 { .. }) | ServiceChange::RestoreSaved(_)
-        );
+        let changes_status = change.changes_status();
         let result = self.run_job(Job::ChangeService(change)).await;
         if changes_status {
             self.process.invalidate_cache();

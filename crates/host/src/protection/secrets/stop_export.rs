@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use aegis_updates_host_database::adapter::aegis::Aegis;
 use aegis_updates_host_database::adapter::aegis::vault::Secrets;
+use aegis_updates_host_managers::service::owning_units::OwningUnits;
 use aegis_updates_host_os::installation::install::Install;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::launch::Launch;
@@ -22,7 +23,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::carried::{self, Carried, read_vault};
-use super::stop_unit::Owners;
 use super::{memory_in, volatile};
 use crate::helper::file_jobs::Location;
 use crate::protection::catalog::Catalog;
@@ -91,12 +91,12 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     else {
         return Ok(());
     };
-    if Owners::is_spared(process.pid).await {
+    if OwningUnits::is_spared(process.pid).await {
         return Ok(());
     }
     let deadline = Instant::now() + CLIENT_STOP_WAIT;
     let has_clients = async || {
-        let found = async { Owners::of(process.pid)?.has_stopping_clients().await };
+        let found = async { OwningUnits::of(process.pid)?.has_stopping_clients().await };
         found.await.unwrap_or(false)
     };
     // An application may change secrets as it stops. systemd stops the database only after it, so this
@@ -197,7 +197,7 @@ pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), Unknown> {
     let _lock = lock(helper).await?;
     if let Some(process) = exported_process(helper).await?
         && !written.elapsed().is_ok_and(|it| it < EXIT_WAIT)
-        && Owners::is_spared(process.pid).await
+        && OwningUnits::is_spared(process.pid).await
         && process.is_running()
     {
         discard(helper).await?;

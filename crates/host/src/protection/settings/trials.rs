@@ -1,7 +1,6 @@
 //! Chooses the settings of each binary in a trial, and runs the trials that only an edit needs.
 
 use aegis_updates_host_database::adapter::aegis::command_line::with_data_dir;
-use aegis_updates_host_managers::Declared;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_model::base::digest::Digest;
@@ -10,7 +9,6 @@ use aegis_updates_model::data::reasons::{Action, Objection};
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
 use aegis_updates_model::data::unknown::Unknown;
-use aegis_updates_model::settings::Edit;
 use aegis_updates_node::data::host::DataHost as _;
 use aegis_updates_node::edit_phase::{Direction, EditPhase};
 use aegis_updates_node::host_machine::Failure;
@@ -80,9 +78,8 @@ impl Session<'_> {
         }
         let declared = match self.site.process.declared(last).await {
             _ if self.site.adapter.as_aegis().is_err() => None,
-            Ok(Declared::Unit(start)) => start.launch.ok(),
-            Ok(Declared::Pm2(stored)) => Some(stored.launch(last, &Edit::default())),
-            _ => None,
+            Ok(declared) => declared.into_launch(last),
+            Err(_) => None,
         };
         // An automatic rollback has no operator to correct the unit first.
         declared
