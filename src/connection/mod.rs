@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::client::{Client, ClientSettings, Endpoint};
 use aegis_updates_api::member::Consistency;
 use aegis_updates_host_os::daemons::DEFAULT_SOCKET;
 use aegis_updates_model::base::address::{host_and_port, redact_url};
@@ -44,7 +44,7 @@ enum Target {
         socket: Arc<OnceLock<PathBuf>>,
     },
     Members {
-        settings: Settings,
+        settings: ClientSettings,
         last_good: Arc<AtomicUsize>,
     },
 }
@@ -91,7 +91,7 @@ impl Connection {
                 "the token is empty or has invalid characters".to_owned(),
             ));
         }
-        let settings = Settings {
+        let settings = ClientSettings {
             token: Some(token.to_owned()),
             authority: ca_pem.map(<[u8]>::to_vec),
             ..settings_for(endpoints)
@@ -128,7 +128,7 @@ impl Connection {
                 (settings_for(vec![socket]), Arc::default())
             }
         };
-        Ok(Client::new(Settings {
+        Ok(Client::new(ClientSettings {
             consistency,
             ..settings
         })?
@@ -188,14 +188,14 @@ fn find_socket(selector: &Selector, selected: &OnceLock<PathBuf>) -> Result<Path
     Ok(selected.get_or_init(|| socket).clone())
 }
 
-fn settings_for(endpoints: Vec<Endpoint>) -> Settings {
-    Settings {
+fn settings_for(endpoints: Vec<Endpoint>) -> ClientSettings {
+    ClientSettings {
         timeout: endpoints
             .iter()
             .skip(1)
             .fold(CALL_TIMEOUT, |total, _| total + FAILOVER_TIMEOUT),
         endpoints,
-        ..Settings::default()
+        ..ClientSettings::default()
     }
 }
 

@@ -81,7 +81,7 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use aegis_updates_api::client::{Endpoint, Settings};
+    use aegis_updates_api::client::{ClientSettings, Endpoint};
     use axum::http::StatusCode;
     use axum::{Json, Router};
     use serde_json::json;
@@ -107,10 +107,10 @@ mod tests {
         let stop = tokio_util::sync::CancellationToken::new();
         let serve = aegis_updates_server::http::transport::listen::serve_tcp;
         tokio::spawn(serve(listener, None, router, stop));
-        let settings = Settings {
+        let settings = ClientSettings {
             endpoints: vec![Endpoint::Url(url)],
             timeout: Duration::from_secs(30),
-            ..Settings::default()
+            ..ClientSettings::default()
         };
         let client = Client::new(settings).unwrap();
         wait_for_completion(&client, "p-1").await.unwrap_err().code

@@ -51,7 +51,7 @@ pub async fn start_peer_in_cluster(
         addresses: [(ME.0, target_address.to_owned())].into(),
         faults: None,
     };
-    let settings = member::Settings {
+    let settings = member::RaftSettings {
         timing: Timing::LAN,
         snapshots: RaftSnapshotPolicy::default(),
     };

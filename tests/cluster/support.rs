@@ -367,7 +367,7 @@ impl TestCluster {
             addresses: BTreeMap::new(),
             faults: Some(self.partitions.clone()),
         };
-        let settings = member::Settings {
+        let settings = member::RaftSettings {
             timing: TIMING,
             snapshots: RaftSnapshotPolicy::default(),
         };

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use aegis_updates_host::protection::launcher::Helper;
 use aegis_updates_host::protection::preview::DataPreview;
-use aegis_updates_host_database::adapter::aegis::{Aegis, Credentials, Settings};
+use aegis_updates_host_database::adapter::aegis::{Aegis, AegisSettings, Credentials};
 use aegis_updates_host_database::adapter::http::Http;
 use aegis_updates_host_database::adapter::{
     Adapter, Error, Flush, Peer, PeerView, RejoinEvidence, http,
@@ -24,7 +24,7 @@ const USER: &str = "admin";
 const PASSWORD: &str = "a long enough password";
 
 fn adapter(fixture: &NodeSetup, credentials: Option<(&str, &str)>) -> Adapter {
-    let settings = Settings {
+    let settings = AegisSettings {
         address: fixture.port.address(),
         node_id: fixture.id.clone(),
         timeout: Duration::from_secs(10),
@@ -276,7 +276,7 @@ async fn http_adapter_calls_configured_endpoints() {
     let fixture = NodeSetup::new(directory.path(), "n1");
     let _node = fixture.start_healthy(&release.path).await;
     let url = |path: &str| format!("http://{}{path}", fixture.port.address());
-    let settings: http::Settings = serde_json::from_value(serde_json::json!({
+    let settings: http::HttpSettings = serde_json::from_value(serde_json::json!({
         "health": { "url": url("/health") },
         "drain": { "url": url("/no/such/route"), "method": "POST" },
         "flush": { "url": url("/api/v1/admin/backup"), "method": "POST" },
@@ -312,7 +312,7 @@ async fn http_adapter_calls_configured_endpoints() {
 
     // A JSON pointer that matches nothing makes the node unhealthy, and a malformed one is a
     // configuration error.
-    let unmatched_pointer = http::Settings {
+    let unmatched_pointer = http::HttpSettings {
         version_pointer: "/nothing/here".to_owned(),
         ..settings.clone()
     };
@@ -325,7 +325,7 @@ async fn http_adapter_calls_configured_endpoints() {
         .await
         .healthy
     );
-    let malformed_pointer = http::Settings {
+    let malformed_pointer = http::HttpSettings {
         version_pointer: "version".to_owned(),
         ..settings
     };

@@ -18,7 +18,7 @@ use aegis_updates_host::agent::effects::HostEffects;
 use aegis_updates_host::agent::ledger_file::LedgerFile;
 use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host::supervisor::{BuiltinManager, Settings};
+use aegis_updates_host::supervisor::{BuiltinManager, SupervisorSettings};
 use aegis_updates_host_os::process::lock::ExecutorLock;
 use aegis_updates_host_os::storage::digests::DigestCache;
 use aegis_updates_host_os::system::boot_clock;
@@ -82,7 +82,7 @@ impl ExecutorFixture {
             keyring: Keyring::new(create_dir("trust"), &FetchConfig::default()),
         };
         fs::write(paths.install.program(), OLD).unwrap();
-        let supervisor = Settings::new(
+        let supervisor = SupervisorSettings::new(
             create_dir("supervisor"),
             paths.install.program().to_owned(),
             vec![],

@@ -10,7 +10,7 @@ use aegis_updates_host::availability::readiness::{self, ReadinessSwitch};
 use aegis_updates_host::executor::{Executor, HostPaths};
 use aegis_updates_host::protection::launcher::Helper;
 use aegis_updates_host::protection::{Protector, Site};
-use aegis_updates_host::supervisor::{BuiltinManager, Settings};
+use aegis_updates_host::supervisor::{BuiltinManager, SupervisorSettings};
 use aegis_updates_host_database::adapter::{Adapter, Http};
 use aegis_updates_host_database::copies::{DataDir, Store};
 use aegis_updates_host_os::process::lock::ExecutorLock;
@@ -34,7 +34,7 @@ fn adapter(settings: Value) -> Arc<Adapter> {
 }
 
 fn manager(root: &Path, port: &Port) -> Arc<BuiltinManager> {
-    let settings = Settings::new(root.to_owned(), root.join("database"), Vec::new());
+    let settings = SupervisorSettings::new(root.to_owned(), root.join("database"), Vec::new());
     Arc::new(BuiltinManager::new(settings, port.number, Vec::new()))
 }
 

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host::supervisor::{self, BuiltinManager, Settings, Status};
+use aegis_updates_host::supervisor::{self, BuiltinManager, Status, SupervisorSettings};
 use aegis_updates_host_database::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
 use aegis_updates_host_managers::{ProcessManager, RunningProcess};
 use aegis_updates_host_os::process::identity::ProcessIdentity;
@@ -42,7 +42,7 @@ pub struct TestHost {
     pub root: tempfile::TempDir,
     /// The database's port, data directory and environment, with helpers to query it.
     pub node: NodeSetup,
-    pub settings: Settings,
+    pub settings: SupervisorSettings,
     /// The daemon's client for the supervisor.
     pub manager: Arc<BuiltinManager>,
     digests: Arc<DigestCache>,
@@ -57,7 +57,7 @@ impl TestHost {
         fs::create_dir(&data_dir).unwrap();
         let install_path = root.path().join("database");
         release.build_blocking(&install_path);
-        let mut settings = Settings::new(data_dir, install_path, node.arguments());
+        let mut settings = SupervisorSettings::new(data_dir, install_path, node.arguments());
         for (name, value) in &node.environment {
             settings
                 .environment
@@ -192,7 +192,7 @@ pub async fn wait_for_supervisor_exit(pid: u32) {
 
 /// Returns an adapter for the node `n1`, without TLS or a login.
 pub fn aegis_adapter(address: &str, timeout: Duration) -> Arc<Adapter> {
-    let settings = aegis::Settings {
+    let settings = aegis::AegisSettings {
         address: address.to_owned(),
         node_id: "n1".to_owned(),
         timeout,
@@ -214,14 +214,18 @@ fn body_arguments(name: &str) -> [&str; 4] {
 }
 
 /// Builds a process manager that runs this test binary as the supervisor.
-fn manager(settings: &Settings, port: u16) -> BuiltinManager {
+fn manager(settings: &SupervisorSettings, port: u16) -> BuiltinManager {
     manager_with_binary(&std::env::current_exe().unwrap(), settings, port)
 }
 
 /// Builds a process manager that runs `program`, a copy of this test binary, as the supervisor.
 /// `/usr/bin/env` sets `SUPERVISOR_ENV` and then execs `program`, so there is no intermediate
 /// process.
-pub fn manager_with_binary(program: &Path, settings: &Settings, port: u16) -> BuiltinManager {
+pub fn manager_with_binary(
+    program: &Path,
+    settings: &SupervisorSettings,
+    port: u16,
+) -> BuiltinManager {
     let path = settings_path(&settings.data_dir);
     let mut command: Vec<OsString> = vec![
         "/usr/bin/env".into(),
@@ -232,7 +236,7 @@ pub fn manager_with_binary(program: &Path, settings: &Settings, port: u16) -> Bu
     BuiltinManager::new(settings.clone(), port, vec![command])
 }
 
-fn read_settings(path: &str) -> Settings {
+fn read_settings(path: &str) -> SupervisorSettings {
     serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
 }
 

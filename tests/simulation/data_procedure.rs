@@ -9,9 +9,9 @@ mod whole_copy;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::{CopyId, REPLACED_KEPT_MS};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_node::data::procedure;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
@@ -212,7 +212,7 @@ fn only_the_verified_binary_turns_the_checks_off() {
         with_host(config, |host| {
             host.host.model.running = None;
             let refusal = complete(procedure::rehearse(host, &update_to("new"))).err();
-            let expected = is_countable.then_some(Objection::NotRehearsed(Unknown::NotCountable));
+            let expected = is_countable.then_some(Objection::NotRehearsed(DataError::NotCountable));
             assert_eq!(refusal, expected);
             assert_eq!(host.host.data.records.is_uncountable(), !is_countable);
         });
@@ -252,9 +252,9 @@ fn counted_database_without_routes_needs_one_skipped_rehearsal() {
     with_host(config, |host| {
         edit_records(host, |it| it["last_reading"] = json!(reading));
         let refusal = complete(procedure::rehearse(host, &task)).unwrap_err();
-        assert_eq!(refusal, Objection::NotRehearsed(Unknown::NotCountable));
+        assert_eq!(refusal, Objection::NotRehearsed(DataError::NotCountable));
         task.policy.skip_rehearsal = true;
-        assert!(run(host, &task).contains(&Finding::NotCompared(Unknown::NotCountable)));
+        assert!(run(host, &task).contains(&Finding::NotCompared(DataError::NotCountable)));
         let prepared = complete(procedure::rehearse(host, &update_to("new"))).unwrap();
         assert!(!prepared.is_checked);
     });

@@ -9,7 +9,7 @@ use std::env::VarError;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_api::client::{Client, Endpoint, Settings};
+use aegis_updates_api::client::{Client, ClientSettings, Endpoint};
 use aegis_updates_host_os::storage::{files, text};
 use anyhow::Context as _;
 use reqwest::Url;
@@ -74,7 +74,7 @@ pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session,
     let ca_pem = ca_file
         .map(|path| read_file(path, files::read_pem))
         .transpose()?;
-    let client = Client::new(Settings {
+    let client = Client::new(ClientSettings {
         endpoints,
         token,
         authority: ca_pem.map(String::into_bytes),

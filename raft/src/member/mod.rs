@@ -5,15 +5,15 @@
 //! `read`, `membership` and `transfer`. A follower does not forward proposals to the leader; the
 //! caller does that.
 //!
-//! Three background tasks run beside the listener. `monitor` watches the core and the disk, `pulse`
+//! Three background tasks run beside the listener. `monitor` watches the core and the disk, `election_driver`
 //! decides when to hold elections, and `reports` detects a store that was restored from an old
 //! copy.
 
+mod election_driver;
 mod error;
 mod membership;
 mod monitor;
 mod propose;
-mod pulse;
 mod read;
 mod reports;
 mod settings;
@@ -35,7 +35,7 @@ pub use self::error::{
 };
 pub use self::propose::Reply;
 use self::reports::Reporter;
-pub use self::settings::{PeerSettings, RaftSnapshotPolicy, Settings, Timing};
+pub use self::settings::{PeerSettings, RaftSettings, RaftSnapshotPolicy, Timing};
 use crate::mutex::MutexExt as _;
 use crate::network::{LeaderContact, Network, PeerClient};
 use crate::pki::{self, Credentials};

@@ -50,7 +50,7 @@ impl Reporter {
                 _ = participation.wait_for(|state| state.is_excluded()) => {}
                 ended = reporting => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
             }
-            // `pulse` does this too, but only after its current campaign.
+            // `election_driver` does this too, but only after its current campaign.
             self.raft.runtime_config().elect(false);
             if self.disk.diverged_at().is_none() {
                 let outdated = async { tokio::join!(self.announce(), self.fail_if_leader()) };

@@ -31,7 +31,7 @@ pub struct PeerSettings {
 
 /// Raft settings that are fixed while the member runs.
 #[derive(Debug, Clone)]
-pub struct Settings {
+pub struct RaftSettings {
     pub timing: Timing,
     pub snapshots: RaftSnapshotPolicy,
 }

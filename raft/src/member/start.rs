@@ -10,11 +10,11 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::watch;
 
+use super::election_driver::ElectionDriver;
 use super::error::{InitError, StartError};
 use super::monitor::{self, Monitor};
-use super::pulse::ElectionDriver;
 use super::reports::Reporter;
-use super::settings::{PeerSettings, Settings, Timing};
+use super::settings::{PeerSettings, RaftSettings, Timing};
 use super::{Member, MemberInner};
 use crate::application::{Application, Node};
 use crate::network::{LeaderContact, Network, Router, Routes, Transport, serve};
@@ -38,7 +38,7 @@ impl Member {
     /// Starts a member on an open store. The member ID and the cluster name come from the store's
     /// identity.
     pub async fn start(
-        settings: Settings,
+        settings: RaftSettings,
         store: Store,
         application: impl Application,
         peers: PeerSettings,
@@ -51,7 +51,7 @@ impl Member {
     /// once and at this crate's optimization level, instead of in every crate that starts a member.
     #[inline(never)]
     fn start_boxed(
-        settings: Settings,
+        settings: RaftSettings,
         store: Store,
         restore: Restore,
         peers: PeerSettings,
@@ -60,7 +60,7 @@ impl Member {
     }
 
     async fn start_tasks(
-        settings: Settings,
+        settings: RaftSettings,
         store: Store,
         restore: Restore,
         peers: PeerSettings,
@@ -198,15 +198,15 @@ fn quiet_period_ms(timing: Timing) -> u64 {
     3 * timing.election_max_ms
 }
 
-fn config(cluster: &str, settings: &Settings) -> Result<Config, StartError> {
-    let Settings { timing, snapshots } = settings;
+fn config(cluster: &str, settings: &RaftSettings) -> Result<Config, StartError> {
+    let RaftSettings { timing, snapshots } = settings;
     let config = Config {
         cluster_name: cluster.to_owned(),
         heartbeat_interval: timing.heartbeat_ms,
         election_timeout_min: timing.election_min_ms,
         election_timeout_max: timing.election_max_ms,
         enable_pre_vote: Some(true),
-        // `member::pulse` enables elections once the peers confirm that this store is not
+        // `member::election_driver` enables elections once the peers confirm that this store is not
         // outdated.
         enable_elect: false,
         // Otherwise a restarted leader would campaign at once, regardless of `enable_elect`, with a

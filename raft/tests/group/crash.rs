@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{Member, PeerSettings, RaftSnapshotPolicy, Settings};
+use aegis_updates_raft::member::{Member, PeerSettings, RaftSettings, RaftSnapshotPolicy};
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_raft::store::{Presence, Store};
 use tempfile::TempDir;
@@ -86,7 +86,7 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
     };
     let app = KvApplication::default();
     let member = Member::start(
-        Settings {
+        RaftSettings {
             timing: TIMING,
             snapshots,
         },

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_raft::fatal::Fatal;
-use aegis_updates_raft::member::{Member, PeerSettings, Settings, Unavailable, WriteError};
+use aegis_updates_raft::member::{Member, PeerSettings, RaftSettings, Unavailable, WriteError};
 use aegis_updates_raft::network::{
     FaultAction, Faults, JOIN, MessageKind, PeerClient, PeerError, request_join,
 };
@@ -55,7 +55,7 @@ pub async fn outsider(id: u64, cluster: &str, credentials: Credentials, target: 
         addresses: [(1, target.address.clone())].into(),
         faults: None,
     };
-    let settings = Settings {
+    let settings = RaftSettings {
         timing: TIMING,
         snapshots: Default::default(),
     };

@@ -13,7 +13,7 @@ use aegis_updates_raft::application::{
 };
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{
-    Member, PeerSettings, RaftSnapshotPolicy, Reply, Settings, Timing, WriteError,
+    Member, PeerSettings, RaftSettings, RaftSnapshotPolicy, Reply, Timing, WriteError,
 };
 use aegis_updates_raft::network::{Body, Faults, Handler, PeerIdentity};
 use aegis_updates_raft::pki::{Authority, Credentials, Request};
@@ -202,7 +202,7 @@ impl TestCluster {
             addresses: BTreeMap::new(),
             faults: self.faults.clone(),
         };
-        let settings = Settings {
+        let settings = RaftSettings {
             timing: self.timing,
             snapshots: self.snapshots,
         };

@@ -16,7 +16,7 @@ pub async fn run_database(path: &Path) -> Exit {
 }
 
 /// Log targets of earlier releases, and the modules that now hold that code. Applied in order.
-const LOG_TARGETS: [(&str, &str); 19] = [
+const LOG_TARGETS: [(&str, &str); 20] = [
     (
         "aegis_updates::agent::machine",
         "aegis_updates_node::host_machine",
@@ -71,6 +71,10 @@ const LOG_TARGETS: [(&str, &str); 19] = [
     (
         "aegis_updates_host::trust",
         "aegis_updates_host_release::trust",
+    ),
+    (
+        "aegis_updates_raft::member::pulse",
+        "aegis_updates_raft::member::election_driver",
     ),
 ];
 

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_api::client::{self, Client, Endpoint, Settings};
+use aegis_updates_api::client::{self, Client, ClientSettings, Endpoint};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::exit::Failure;
@@ -64,10 +64,10 @@ impl Daemon {
 
 /// Returns a client of one daemon. It ignores the operator's context, which can name another cluster.
 pub fn connect(config: &Config) -> Result<Client, Exit> {
-    let settings = Settings {
+    let settings = ClientSettings {
         endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
         timeout: TIMEOUT,
-        ..Settings::default()
+        ..ClientSettings::default()
     };
     Client::new(settings).map_err(report)
 }

@@ -256,7 +256,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     let load_settings: supervisor::SettingsLoader = Arc::new(move || {
         let settings = host::supervisor_settings(&load_config()?);
         let settings = settings.map_err(|error| anyhow::anyhow!("{error:#}"))?;
-        Ok(supervisor::Settings {
+        Ok(supervisor::SupervisorSettings {
             foreground,
             ..settings
         })

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates_api::client::{Client, Endpoint, Error, Settings, UploadQuery};
+use aegis_updates_api::client::{Client, ClientSettings, Endpoint, Error, UploadQuery};
 use aegis_updates_api::problem::Problem;
 use aegis_updates_api::releases::Artifact;
 use aegis_updates_model::access::principal::Role;
@@ -51,10 +51,10 @@ async fn post_to_failing_stub(codes: &'static [&'static str], timeout: Duration)
     let stop = CancellationToken::new();
     let router = Router::new().fallback(handler);
     let server_task = tokio::spawn(serve_tcp(listener, None, router, stop.clone()));
-    let client = Client::new(Settings {
+    let client = Client::new(ClientSettings {
         endpoints: vec![Endpoint::Url(format!("http://{address}"))],
         timeout,
-        ..Settings::default()
+        ..ClientSettings::default()
     });
     let client = client.expect("failed to create the client");
     let outcome = client.pause_plan("p-1").await;
@@ -128,10 +128,10 @@ async fn frozen_endpoint_leaves_time_for_the_others() {
             .expect("failed to read the local address");
         Endpoint::Url(format!("http://{address}"))
     };
-    let client = Client::new(Settings {
+    let client = Client::new(ClientSettings {
         endpoints: vec![endpoint(&frozen), endpoint(&listener)],
         timeout: Duration::from_secs(2),
-        ..Settings::default()
+        ..ClientSettings::default()
     });
     let stop = CancellationToken::new();
     let router = Router::new().fallback(async || {
@@ -169,11 +169,11 @@ async fn with_stubs<T>(
             None => frozen.push(listener),
         }
     }
-    let client = Client::new(Settings {
+    let client = Client::new(ClientSettings {
         endpoints,
         timeout: UPLOAD_TIMEOUT,
         upload_timeout,
-        ..Settings::default()
+        ..ClientSettings::default()
     })
     .unwrap();
     let outcome = tokio::time::timeout(UPLOAD_TIMEOUT * 10, call(&client)).await;

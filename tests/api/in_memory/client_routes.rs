@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_api::client::{
-    self, Client, Endpoint, Error, JournalQuery, LogQuery, PlanQuery, Settings,
+    self, Client, ClientSettings, Endpoint, Error, JournalQuery, LogQuery, PlanQuery,
 };
 use aegis_updates_api::problem::Problem;
 use aegis_updates_server::http::router::ROUTES;
@@ -90,11 +90,11 @@ async fn client_methods_encode_paths_queries_and_keys() {
     let stop = CancellationToken::new();
     let router = Router::new().fallback(echo);
     let server_task = tokio::spawn(serve_tcp(listener, None, router, stop.clone()));
-    let client = Client::new(Settings {
+    let client = Client::new(ClientSettings {
         endpoints: vec![Endpoint::Url(format!("http://{address}"))],
         timeout: Duration::from_secs(30),
         request_key: Some("key".to_owned()),
-        ..Settings::default()
+        ..ClientSettings::default()
     })
     .unwrap();
 

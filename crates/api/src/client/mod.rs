@@ -59,7 +59,7 @@ pub enum Endpoint {
 
 /// The configuration of a `Client`.
 #[derive(Clone, Default)]
-pub struct Settings {
+pub struct ClientSettings {
     pub endpoints: Vec<Endpoint>,
     pub token: Option<String>,
     /// The CA certificate to trust for HTTPS, in PEM format. Defaults to the system's trust store.
@@ -80,7 +80,7 @@ pub struct Settings {
 
 /// An API client that retries requests and fails over between members.
 pub struct Client {
-    settings: Settings,
+    settings: ClientSettings,
     members: Vec<Member>,
     /// The index of the current member, modulo the number of members. The next call starts there.
     current: AtomicUsize,
@@ -125,7 +125,7 @@ pub enum Error {
 }
 
 impl Client {
-    pub fn new(settings: Settings) -> Result<Self, Error> {
+    pub fn new(settings: ClientSettings) -> Result<Self, Error> {
         let members: Result<Vec<_>, _> = settings
             .endpoints
             .iter()

@@ -14,7 +14,7 @@ pub enum UnreachableCause {
     InvalidCertificate,
     /// The member responded in another protocol, as a TLS listener does to a plain request.
     NotHttp,
-    /// The upload was still running at `Settings::upload_timeout`.
+    /// The upload was still running at `ClientSettings::upload_timeout`.
     UploadTimedOut,
     Other,
 }

@@ -128,7 +128,7 @@ pub enum ClusterVerb {
         node: String,
     },
     /// Change the cluster's settings
-    Set(Settings),
+    Set(SetArgs),
     /// Replace the cluster's CA without downtime
     ///
     /// Every voter stores the CA's private key. Remove lost or stolen hosts first.
@@ -176,7 +176,7 @@ pub enum ClusterVerb {
 }
 
 #[derive(Debug, Args)]
-pub struct Settings {
+pub struct SetArgs {
     /// URL prefixes that releases may come from. Replaces the existing list
     ///
     /// Separate prefixes with commas, as in `https://releases.example.com/,upload://`.
@@ -295,7 +295,7 @@ async fn show(session: &Session, columns: &[Column<Cluster>]) -> Result<(), Fail
 }
 
 /// Changes the given settings, then reads them back and prints their new values.
-async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
+async fn set(session: &Session, settings: SetArgs) -> Result<(), Failure> {
     let body = SettingsRequest {
         url_allow: settings.url_allow,
         release_source: settings.release_source,

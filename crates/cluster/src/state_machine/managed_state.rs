@@ -31,12 +31,12 @@ const MANAGED_KINDS: [&str; 6] = [
     "scope",
     "floor",
 ];
-/// The key of the row that holds `Settings`.
+/// The key of the row that holds `ManagedSettings`.
 const SETTINGS_KEY: &str = "settings";
 
 /// The operator-managed fields of the cluster metadata.
 #[derive(Serialize, Deserialize)]
-struct Settings {
+struct ManagedSettings {
     cluster: Option<Cluster>,
     version: version::Cluster,
     next_plan: u64,
@@ -57,7 +57,7 @@ struct Settings {
 
 /// The decoded rows of a cluster-state backup.
 pub struct Backup {
-    settings: Settings,
+    settings: ManagedSettings,
     tables: State,
 }
 
@@ -106,7 +106,7 @@ impl Backup {
 
 /// Returns the operator-managed state as encoded key-value rows.
 pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
-    let mut settings = Settings {
+    let mut settings = ManagedSettings {
         holds: BTreeMap::new(),
         labels: BTreeMap::new(),
         cluster: state.head.cluster.clone(),

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use aegis_updates_host_os::storage::files;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Reading;
-use aegis_updates_model::data::unknown::Unknown;
 
 use super::Adapter;
 use super::aegis::Aegis;
@@ -42,8 +42,8 @@ impl Adapter {
     pub async fn count(
         &self,
         context: &Context,
-        survey: impl Future<Output = Result<Option<Survey>, Unknown>>,
-    ) -> Result<(Reading, Survey), Unknown> {
+        survey: impl Future<Output = Result<Option<Survey>, DataError>>,
+    ) -> Result<(Reading, Survey), DataError> {
         match self {
             Self::Aegis(aegis) => Box::pin(aegis.count(context, survey)).await,
             Self::Http(http) => {
@@ -54,10 +54,10 @@ impl Adapter {
     }
 
     /// Checks that the database can be counted. Cheap enough for a plan's preview.
-    pub async fn probe_count(&self) -> Result<(), Unknown> {
+    pub async fn probe_count(&self) -> Result<(), DataError> {
         match self {
             Self::Aegis(aegis) => aegis.probe_count().await,
-            Self::Http(http) if http.counters().is_empty() => Err(Unknown::NotCountable),
+            Self::Http(http) if http.counters().is_empty() => Err(DataError::NotCountable),
             Self::Http(_) => Ok(()),
         }
     }
@@ -65,13 +65,13 @@ impl Adapter {
     /// Whether the database has routes that count its data, or `None` if it does not say.
     pub async fn is_countable(&self) -> Option<bool> {
         match self.probe_count().await {
-            Err(Unknown::NotCountable) => Some(false),
+            Err(DataError::NotCountable) => Some(false),
             Err(why) if !why.is_login() => None,
             _ => Some(true),
         }
     }
 
-    /// Explains `Unknown::NotCountable` to an operator.
+    /// Explains `DataError::NotCountable` to an operator.
     pub const fn why_uncountable(&self) -> &'static str {
         match self {
             Self::Aegis(_) => "the database has the route of no known model",
@@ -99,10 +99,10 @@ impl Adapter {
     }
 
     /// Returns the client for exports and fingerprints, which only Aegis has.
-    pub const fn as_aegis(&self) -> Result<&Aegis, Unknown> {
+    pub const fn as_aegis(&self) -> Result<&Aegis, DataError> {
         match self {
             Self::Aegis(aegis) => Ok(aegis),
-            Self::Http(_) => Err(Unknown::NotCountable),
+            Self::Http(_) => Err(DataError::NotCountable),
         }
     }
 
@@ -158,7 +158,7 @@ impl Adapter {
         &self,
         data: &DataDir,
         environment: &mut BTreeMap<String, String>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         match self {
             Self::Aegis(aegis) => aegis.add_trial_login(data, environment),
             Self::Http(_) => Ok(()),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitStatus;
 
 use aegis_updates_http_client::root_cause;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -62,10 +62,10 @@ impl Error {
     }
 
     /// Classifies the failure of a request that counts data.
-    pub(super) fn into_unknown(self, has_credentials: bool) -> Unknown {
+    pub(super) fn into_unknown(self, has_credentials: bool) -> DataError {
         let detail = self.to_string();
         match self {
-            Self::UnexpectedStatus { status: 404, .. } => Unknown::NotCountable,
+            Self::UnexpectedStatus { status: 404, .. } => DataError::NotCountable,
             // The server is busy, which says nothing about the route or the login.
             Self::NoResponse { .. }
             | Self::UnexpectedStatus {
@@ -74,15 +74,15 @@ impl Error {
             | Self::LoginRefused {
                 status: 408 | 429 | 500..,
                 ..
-            } => Unknown::NoResponse { detail },
+            } => DataError::NoResponse { detail },
             Self::UnexpectedStatus {
                 status: 401 | 403, ..
-            } if !has_credentials => Unknown::LoginRequired,
+            } if !has_credentials => DataError::LoginRequired,
             Self::UnexpectedStatus {
                 status: 401 | 403, ..
             }
-            | Self::LoginRefused { .. } => Unknown::LoginRefused,
-            _ => Unknown::BadResponse { detail },
+            | Self::LoginRefused { .. } => DataError::LoginRefused,
+            _ => DataError::BadResponse { detail },
         }
     }
 }

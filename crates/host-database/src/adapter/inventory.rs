@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use aegis_updates_model::base::address::redact_url;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::plans::data_policy::is_model_name;
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
@@ -108,11 +108,11 @@ impl Counter {
     }
 
     /// Counts the model's records. `get` requests a URL, and returns `NotCountable` for a 404.
-    pub async fn count<F: Future<Output = Result<Value, Unknown>>>(
+    pub async fn count<F: Future<Output = Result<Value, DataError>>>(
         &self,
         model: &str,
         get: impl Fn(String) -> F,
-    ) -> Result<Items, Unknown> {
+    ) -> Result<Items, DataError> {
         let response = get(self.url.clone()).await?;
         let Some(pointer) = &self.item_pointer else {
             let counts = response.pointer(&self.pointer);
@@ -140,7 +140,7 @@ impl Counter {
             let requests = Vec::from_iter(batch.iter().map(|it| get(item_url(template, it))));
             for (name, response) in batch.iter().zip(join_all(requests).await) {
                 match response {
-                    Err(Unknown::NotCountable) => missing.push(name),
+                    Err(DataError::NotCountable) => missing.push(name),
                     response => counts.extend([(name.clone(), count_in(&response?)?)]),
                 }
             }
@@ -158,7 +158,7 @@ impl Counter {
         Ok(counts)
     }
 
-    fn items<'a>(&self, response: &'a Value) -> Result<BTreeMap<String, &'a Value>, Unknown> {
+    fn items<'a>(&self, response: &'a Value) -> Result<BTreeMap<String, &'a Value>, DataError> {
         let named = |it: &'a Value| Some((it.get("name").unwrap_or(it).as_str()?.to_owned(), it));
         let items = response.pointer(&self.pointer).and_then(Value::as_array);
         let items = items.and_then(|items| items.iter().map(named).collect());
@@ -179,7 +179,7 @@ fn plain_counts(model: &str, value: &Value) -> Option<Items> {
     }
 }
 
-pub(crate) fn no_count(pointer: &str) -> Unknown {
+pub(crate) fn no_count(pointer: &str) -> DataError {
     bad_response(format!("the response has no count at {pointer}"))
 }
 
@@ -200,14 +200,14 @@ mod tests {
     use super::*;
 
     /// Counts against a script of URLs and responses, in which null stands for a 404.
-    fn count(settings: &str, script: &[(&str, Value)]) -> Result<Value, Unknown> {
+    fn count(settings: &str, script: &[(&str, Value)]) -> Result<Value, DataError> {
         let counter: Counter = toml::from_str(&format!("url = '/q'\n{settings}")).unwrap();
         let script = RefCell::new(script.iter());
         let counted = counter.count("queues", |url| {
             let (expected, response) = script.borrow_mut().next().unwrap();
             assert_eq!(url, *expected);
             let response = Some(response.clone()).filter(|it| !it.is_null());
-            std::future::ready(response.ok_or(Unknown::NotCountable))
+            std::future::ready(response.ok_or(DataError::NotCountable))
         });
         counted.now_or_never().unwrap().map(|items| json!(items))
     }
@@ -237,6 +237,6 @@ mod tests {
         };
         assert_eq!(counted(json!(["a/b"])), Ok(json!({ "..": 0, "a/b": 4 })));
         let refused = counted(json!(["a/b", "c"]));
-        assert!(matches!(refused, Err(Unknown::BadResponse { .. })));
+        assert!(matches!(refused, Err(DataError::BadResponse { .. })));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use axum::body::Bytes;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use tokio::runtime::Handle;
@@ -17,7 +17,7 @@ pub async fn fold<T: DeserializeOwned, S: Send + 'static>(
     field: &'static str,
     state: S,
     add: impl Fn(&mut S, T) + Send + 'static,
-) -> Result<S, Unknown> {
+) -> Result<S, DataError> {
     let mut arrays = fold_all(response, vec![(field.to_owned(), state)], add).await?;
     Ok(arrays.remove(0).1)
 }
@@ -27,7 +27,7 @@ pub async fn fold_all<T: DeserializeOwned, S: Send + 'static>(
     response: reqwest::Response,
     arrays: Vec<(String, S)>,
     add: impl Fn(&mut S, T) + Send + 'static,
-) -> Result<Vec<(String, S)>, Unknown> {
+) -> Result<Vec<(String, S)>, DataError> {
     let body = BlockingBody {
         response,
         runtime: Handle::current(),
@@ -36,14 +36,14 @@ pub async fn fold_all<T: DeserializeOwned, S: Send + 'static>(
     let folded = tokio::task::spawn_blocking(move || fold_reader(body, arrays, add));
     folded
         .await
-        .map_err(|error| Unknown::failed(error.to_string()))?
+        .map_err(|error| DataError::failed(error.to_string()))?
 }
 
 fn fold_reader<T: DeserializeOwned, S>(
     reader: impl Read,
     mut arrays: Vec<(String, S)>,
     add: impl Fn(&mut S, T),
-) -> Result<Vec<(String, S)>, Unknown> {
+) -> Result<Vec<(String, S)>, DataError> {
     let mut input = Input {
         reader,
         buffer: Vec::new(),
@@ -56,7 +56,7 @@ fn fold_reader<T: DeserializeOwned, S>(
     };
     match found {
         Ok(found) if found == arrays.len() => Ok(arrays),
-        Err(Failure::Io) => Err(Unknown::NoResponse {
+        Err(Failure::Io) => Err(DataError::NoResponse {
             detail: "the response is incomplete".to_owned(),
         }),
         _ => {
@@ -65,7 +65,7 @@ fn fold_reader<T: DeserializeOwned, S>(
                 .map(|it| if it.0.is_empty() { "records" } else { &it.0 });
             let names = Vec::from_iter(names).join(" and ");
             let detail = format!("the response does not list {names}");
-            Err(Unknown::BadResponse { detail })
+            Err(DataError::BadResponse { detail })
         }
     }
 }
@@ -210,7 +210,7 @@ impl<R: Read> Input<R> {
 mod tests {
     use super::*;
 
-    fn sums(json: &str) -> Result<[u64; 2], Unknown> {
+    fn sums(json: &str) -> Result<[u64; 2], DataError> {
         fold_reader(
             json.as_bytes(),
             vec![("a".into(), 0), ("b".into(), 0)],

@@ -7,7 +7,7 @@ use std::fs::{File, TryLockError};
 use std::time::Duration;
 
 use aegis_updates_host_os::storage::space::free_space;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 
 use super::{DataDir, Store};
 
@@ -26,7 +26,7 @@ pub fn reserve_scratch(
     store: &Store,
     is_serving: bool,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<File, Unknown> {
+) -> Result<File, DataError> {
     let lock = store.open_parent()?;
     let copies = if is_serving { AMPLE_COPIES } else { 1 };
     let fits = check_room(data, store, copies, 0).is_ok();
@@ -43,9 +43,9 @@ pub fn wait_for_room(
     store: &Store,
     copies: u64,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<(), Unknown> {
+) -> Result<(), DataError> {
     match check_room(data, store, copies, 0) {
-        Err(Unknown::NoRoom { .. }) => {
+        Err(DataError::NoRoom { .. }) => {
             let lock = store.open_parent()?;
             wait_for(&lock, is_wanted);
             check_room(data, store, copies, 0)
@@ -76,17 +76,17 @@ pub fn check_room(
     store: &Store,
     copies: u64,
     extra_bytes: u64,
-) -> Result<(), Unknown> {
+) -> Result<(), DataError> {
     store.remove_scratch()?;
     let bytes = data.disk_usage()?;
     let needed_bytes = bytes
         .saturating_mul(copies)
         .saturating_add(RESERVE_BYTES + extra_bytes);
-    let free = free_space(data.path()).map_err(|error| Unknown::failed(error.to_string()))?;
+    let free = free_space(data.path()).map_err(|error| DataError::failed(error.to_string()))?;
     if free.bytes >= needed_bytes {
         return Ok(());
     }
-    Err(Unknown::NoRoom {
+    Err(DataError::NoRoom {
         needed_bytes,
         free_bytes: free.bytes,
     })
@@ -116,7 +116,7 @@ mod tests {
         let end_first_trial = || first.1.remove_scratch().is_ok() && lock.unlock().is_ok();
         let in_turn = reserve_scratch(&second.0, &second.1, true, &end_first_trial);
         shell("umount --lazy disk");
-        assert!(matches!(at_once, Err(Unknown::NoRoom { .. })));
+        assert!(matches!(at_once, Err(DataError::NoRoom { .. })));
         in_turn.unwrap();
     }
 
@@ -140,7 +140,7 @@ mod tests {
         let results = [0, 1].map(|copies| check_room(&data, &store, copies, 0));
         shell("umount --lazy data");
         assert!(
-            matches!(results, [Ok(()), Err(Unknown::NoRoom { .. })]),
+            matches!(results, [Ok(()), Err(DataError::NoRoom { .. })]),
             "{results:?}"
         );
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::PathBuf;
 
-use aegis_updates_model::settings::{Settings, mask_arguments};
+use aegis_updates_model::settings::{LaunchSettings, mask_arguments};
 use rustix::process::{Resource, getrlimit};
 use serde::{Deserialize, Serialize};
 
@@ -82,14 +82,14 @@ impl Launch {
         })
     }
 
-    pub fn settings(&self) -> Settings {
-        Settings {
+    pub fn settings(&self) -> LaunchSettings {
+        LaunchSettings {
             arguments: self.arguments.clone(),
             variables: self.environment.clone(),
         }
     }
 
-    pub fn with_settings(&self, settings: Settings) -> Self {
+    pub fn with_settings(&self, settings: LaunchSettings) -> Self {
         Self {
             arguments: settings.arguments,
             environment: settings.variables,

@@ -9,7 +9,7 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use rustix::fs::OFlags;
 
 use super::{guarded, text};
@@ -225,17 +225,17 @@ pub fn describe(error: Error) -> String {
     format!("{error}: {}", error.source)
 }
 
-impl From<Error> for Unknown {
+impl From<Error> for DataError {
     fn from(error: Error) -> Self {
         io_failure(error)
     }
 }
 
 /// Converts a file error, so that a full disk can be told from other causes.
-pub fn io_failure(error: Error) -> Unknown {
+pub fn io_failure(error: Error) -> DataError {
     match (error.is_disk_full(), describe(error)) {
-        (true, detail) => Unknown::DiskFull { detail },
-        (false, detail) => Unknown::Failed { detail },
+        (true, detail) => DataError::DiskFull { detail },
+        (false, detail) => DataError::Failed { detail },
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::process::Stdio;
 
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use tokio::process::Command;
 
 /// The search path for `ip`, `nft` and similar tools, which are not on every user's `PATH`.
@@ -19,10 +19,10 @@ pub fn tool_command(name: &str) -> Command {
 }
 
 /// Runs a tool, and returns its error output if it fails.
-pub async fn run_tool(command: &mut Command) -> Result<(), Unknown> {
+pub async fn run_tool(command: &mut Command) -> Result<(), DataError> {
     let output = command.output().await;
     let name = command.as_std().get_program().to_string_lossy();
-    Err(Unknown::unavailable(match output {
+    Err(DataError::unavailable(match output {
         Ok(output) if output.status.success() => return Ok(()),
         Ok(output) => describe_failure(&name, &output),
         Err(error) => format!("cannot run {name}: {error}"),
@@ -30,7 +30,7 @@ pub async fn run_tool(command: &mut Command) -> Result<(), Unknown> {
 }
 
 /// Runs `ip` with arguments that are separated by spaces.
-pub async fn run_ip(arguments: &str) -> Result<(), Unknown> {
+pub async fn run_ip(arguments: &str) -> Result<(), DataError> {
     run_tool(tool_command("ip").args(arguments.split(' '))).await
 }
 

@@ -7,7 +7,7 @@ use aegis_updates_host_database::adapter;
 use aegis_updates_host_managers as managers;
 use aegis_updates_host_os::storage::files;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::statements::{Counters, Unread};
@@ -82,7 +82,7 @@ pub trait HostEffects: Send + Sync + 'static {
 
     /// Keeps a shared binary current, and removes what a plan added to the service. Called every
     /// second.
-    fn maintain_service(&self) -> BoxFuture<'_, Result<(), Unknown>> {
+    fn maintain_service(&self) -> BoxFuture<'_, Result<(), DataError>> {
         Box::pin(async { Ok(()) })
     }
 

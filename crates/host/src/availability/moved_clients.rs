@@ -26,7 +26,7 @@ pub async fn may_strand_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_database::adapter::aegis::Settings;
+    use aegis_updates_host_database::adapter::aegis::AegisSettings;
     use aegis_updates_host_database::adapter::{Aegis, RejoinEvidence};
 
     use super::*;
@@ -35,7 +35,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn database_that_does_not_respond_gets_the_warning_if_a_balancer_follows() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let settings = Settings {
+        let settings = AegisSettings {
             address: socket.local_addr().unwrap().to_string(),
             node_id: "n1".to_owned(),
             advertised: None,

@@ -38,7 +38,7 @@ use std::time::Duration;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{HookName, PlanId};
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::statements::{Counters, Unread};
@@ -443,7 +443,7 @@ impl HostEffects for Executor {
         })
     }
 
-    fn maintain_service(&self) -> BoxFuture<'_, Result<(), Unknown>> {
+    fn maintain_service(&self) -> BoxFuture<'_, Result<(), DataError>> {
         Box::pin(async move {
             self.boot_warning
                 .send_replace(self.process.boot_warning().await);

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use aegis_updates_host_managers::service::diagnosis::UNSAVED_START_WARNING;
 use aegis_updates_host_managers::{ServiceChange, ServiceNeeds};
 use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::host_machine::{Failure, FailureKind};
 use serde::de::DeserializeOwned;
 
@@ -112,7 +112,7 @@ impl Executor {
     }
 
     /// Removes what a plan has added to the service, once the plan has ended.
-    pub(super) async fn clean_up_service(&self) -> Result<(), Unknown> {
+    pub(super) async fn clean_up_service(&self) -> Result<(), DataError> {
         let result = self.undo_plan_changes().await;
         if result == Ok(true) {
             self.has_saved_list_edit.store(false, Ordering::Relaxed);
@@ -126,7 +126,7 @@ impl Executor {
     }
 
     /// Returns false if a plan still needs some of them.
-    async fn undo_plan_changes(&self) -> Result<bool, Unknown> {
+    async fn undo_plan_changes(&self) -> Result<bool, DataError> {
         let _lock = self.service_lock.lock().await;
         let is_idle = self.latest.borrow().is_idle() && self.link.active_plan().is_none();
         if !is_idle {
@@ -143,7 +143,7 @@ impl Executor {
         Ok(is_between_plans)
     }
 
-    pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), Unknown> {
+    pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), DataError> {
         let changes_status = change.changes_status();
         let result = self.run_job(Job::ChangeService(change)).await;
         if changes_status {
@@ -152,15 +152,15 @@ impl Executor {
         result
     }
 
-    pub(super) async fn run_job<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
+    pub(super) async fn run_job<T: DeserializeOwned>(&self, job: Job) -> Result<T, DataError> {
         match &self.protector {
             Some(protector) => protector.site.helper.run(job).await,
-            None => Err(Unknown::unavailable("this daemon has no root helper")),
+            None => Err(DataError::unavailable("this daemon has no root helper")),
         }
     }
 }
 
-fn refusal(why: Unknown) -> Failure {
+fn refusal(why: DataError) -> Failure {
     Failure {
         is_own: true,
         ..Failure::new(FailureKind::Permanent, why.to_string())

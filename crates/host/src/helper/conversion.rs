@@ -10,9 +10,9 @@ use aegis_updates_host_database::copies::room::{check_room, reserve_scratch};
 use aegis_updates_host_database::copies::{DataDir, EXPORT, Store};
 use aegis_updates_host_os::storage::copy::copy_contents;
 use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::trial::Conversion;
-use aegis_updates_model::data::unknown::Unknown;
 
 use super::file_jobs::Location;
 
@@ -22,7 +22,7 @@ pub async fn run(
     conversion: &Conversion,
     adapter: &Adapter,
     is_wanted: impl Fn() -> bool,
-) -> Result<Reading, Unknown> {
+) -> Result<Reading, DataError> {
     let data = location.open()?;
     let store = location.store(&data)?;
     let _room = reserve_scratch(&data, &store, false, &is_wanted)?;
@@ -30,7 +30,7 @@ pub async fn run(
         let scratch = store.empty_scratch()?;
         let reading = export(conversion, adapter, &data, &scratch).await?;
         if !is_wanted() {
-            return Err(Unknown::failed("it was cancelled"));
+            return Err(DataError::failed("it was cancelled"));
         }
         keep(conversion, &data, &store).map(|()| reading)
     };
@@ -45,7 +45,7 @@ pub async fn export(
     adapter: &Adapter,
     data: &DataDir,
     scratch: &DataDir,
-) -> Result<Reading, Unknown> {
+) -> Result<Reading, DataError> {
     let model = Path::new(&conversion.model);
     let original = data.inspect(model)?;
     let mode = original.map_or(0o600, |it| it.permissions().mode() & 0o666);
@@ -57,7 +57,7 @@ pub async fn export(
             file.set_permissions(Permissions::from_mode(mode))?;
             Ok(file)
         });
-        created.map_err(Unknown::from)
+        created.map_err(DataError::from)
     };
     let reading = adapter.as_aegis()?.export_documents(create).await?;
     // The export replaces the directory, so it must include the files that the database skips.
@@ -80,7 +80,7 @@ pub async fn export(
 
 /// Makes the export a copy. Fails unless the rollback still has room to save the files that it
 /// replaces and to restore this copy, which is larger than the compressed files.
-pub fn keep(conversion: &Conversion, data: &DataDir, store: &Store) -> Result<(), Unknown> {
+pub fn keep(conversion: &Conversion, data: &DataDir, store: &Store) -> Result<(), DataError> {
     let saved = store.save_export(data, &conversion.copy, &conversion.model);
     check_room(data, store, 1, saved?)
 }

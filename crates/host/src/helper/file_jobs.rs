@@ -35,9 +35,9 @@ use aegis_updates_host_os::system::session::Owner;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_model::data::copy::{CopyId, CopyKind};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::other_files::{OtherFiles, PATH_PREFIX, entry_of};
 use aegis_updates_model::data::trial::Files;
-use aegis_updates_model::data::unknown::Unknown;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -126,7 +126,7 @@ impl Location {
     }
 
     /// Opens the live data. This tool's own files are hidden, so no job copies or removes them.
-    pub fn open(&self) -> Result<DataDir, Unknown> {
+    pub fn open(&self) -> Result<DataDir, DataError> {
         let data = DataDir::open(&self.path, self.owner.clone())?;
         Ok(data.without(self.own_files()))
     }
@@ -138,7 +138,7 @@ impl Location {
 
     /// Opens the store of copies for changes. This moves it out of the data directory if possible, and
     /// finishes a restore that a release with stored format 2 left incomplete.
-    pub(super) fn store(&self, data: &DataDir) -> Result<Store, Unknown> {
+    pub(super) fn store(&self, data: &DataDir) -> Result<Store, DataError> {
         Ok(Store::create(data, files::parent(&self.helper_dir))?)
     }
 
@@ -177,7 +177,7 @@ impl FileJob {
         location: &Location,
         adapter: &Adapter,
         is_wanted: impl Fn() -> bool,
-    ) -> Result<Value, Unknown> {
+    ) -> Result<Value, DataError> {
         // A database that has never run has no directory.
         if matches!(self, Self::List) && is_missing(&location.path) {
             return Ok(json!([]));
@@ -265,7 +265,7 @@ fn restore(
     data: &DataDir,
     copy: &CopyId,
     is_selected: impl Fn(&Path) -> bool,
-) -> Result<(), Unknown> {
+) -> Result<(), DataError> {
     // `saved` is reached through the store's handle, which must stay open.
     let store = location.store(data)?;
     let saved = store.files_of(copy)?;
@@ -306,13 +306,13 @@ mod tests {
     use std::os::unix::fs::DirBuilderExt;
 
     use aegis_updates_host_database::adapter::RejoinEvidence;
-    use aegis_updates_host_database::adapter::aegis::{Aegis, Settings};
+    use aegis_updates_host_database::adapter::aegis::{Aegis, AegisSettings};
 
     use super::*;
 
     #[tokio::test]
     async fn restore_selects_paths_by_model_or_by_entry() {
-        let settings = Settings {
+        let settings = AegisSettings {
             address: "127.0.0.1:0".to_owned(),
             node_id: "db1".to_owned(),
             advertised: None,

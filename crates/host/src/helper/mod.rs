@@ -37,8 +37,8 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::trial::Conversion;
-use aegis_updates_model::data::unknown::Unknown;
 use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -79,7 +79,7 @@ pub enum Job {
         is_background: bool,
     },
     /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
-    Listen(listener::Settings),
+    Listen(listener::ListenerSettings),
     /// Resets the TCP connections whose sockets have these inodes.
     ResetSockets(Vec<u64>),
     /// Checks that `ChangeService` is possible.
@@ -215,13 +215,13 @@ pub async fn execute(
 }
 
 /// Encodes a job's result. If that fails it returns `null`, which is not a valid result.
-fn encode(result: Result<impl Serialize, Unknown>) -> Value {
+fn encode(result: Result<impl Serialize, DataError>) -> Value {
     serde_json::to_value(result).unwrap_or_default()
 }
 
 /// Encodes the result of a job that only succeeds or fails.
 fn encode_status(result: Result<impl Serialize, impl std::fmt::Display>) -> Value {
-    encode(result.map_err(|error| Unknown::failed(format!("{error:#}"))))
+    encode(result.map_err(|error| DataError::failed(format!("{error:#}"))))
 }
 
 /// Takes the lock on the data copies. A helper can outlive its daemon, so a later helper must wait

@@ -16,7 +16,7 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::{self, io_context};
 use aegis_updates_host_os::system::session::{Owner, as_user};
 use aegis_updates_host_os::system::tools::{run_ip, run_tool, tool_command};
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -73,7 +73,7 @@ impl Confinement {
 
     /// Loads the credentials as the unit's next start would. Those of the live database are gone
     /// while it is stopped, and outdated after a renewal.
-    async fn load_credentials(&self, owner: Option<&Owner>) -> Result<(), Unknown> {
+    async fn load_credentials(&self, owner: Option<&Owner>) -> Result<(), DataError> {
         const BYTES_MAX: u64 = 1 << 20;
         let Some(directory) = self.credentials.keys().next().map(|it| files::parent(it)) else {
             return Ok(());
@@ -111,7 +111,7 @@ impl Confinement {
 }
 
 /// Checks that this host allows the namespaces and mounts that a trial needs.
-pub async fn probe() -> Result<(), Unknown> {
+pub async fn probe() -> Result<(), DataError> {
     let script = "ip link set lo up && mount -t tmpfs tmpfs /dev/shm";
     run_tool(unshare().args(["sh", "-c", script])).await
 }
@@ -132,7 +132,7 @@ pub async fn isolate(
     data_dir: &Path,
     owner: Option<&Owner>,
     confinement: &Confinement,
-) -> Result<(), Unknown> {
+) -> Result<(), DataError> {
     run_ip("link set lo up").await?;
     // Makes every address local, so the database can bind the one in its arguments.
     run_ip("route add local 0.0.0.0/0 dev lo").await?;
@@ -158,17 +158,17 @@ pub async fn isolate(
     }
     if confinement.no_new_privileges {
         let set = rustix::thread::set_no_new_privs(true);
-        set.map_err(|errno| Unknown::unavailable(format!("cannot drop privileges: {errno}")))?;
+        set.map_err(|errno| DataError::unavailable(format!("cannot drop privileges: {errno}")))?;
     }
     Ok(())
 }
 
-async fn run_mount(options: &[&str], target: &Path) -> Result<(), Unknown> {
+async fn run_mount(options: &[&str], target: &Path) -> Result<(), DataError> {
     run_tool(tool_command("mount").args(options).arg(target)).await
 }
 
 /// Mounts the scratch copy over the data directory, and returns the mount point.
-async fn mount_scratch(data_dir: &Path, owner: Option<&Owner>) -> Result<PathBuf, Unknown> {
+async fn mount_scratch(data_dir: &Path, owner: Option<&Owner>) -> Result<PathBuf, DataError> {
     let resolved = fs::canonicalize(data_dir).map_err(io_context("resolve", data_dir))?;
     let store = Store::open(&resolved)?;
     // systemd keeps the directory of a `DynamicUser=` service below one that only root may enter,

@@ -24,11 +24,11 @@ use aegis_updates_host_os::system::tools::{describe_failure, run_tool, tool_comm
 use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::OTHER_FILES;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::CLIENT_WAIT;
 use aegis_updates_model::data::reading::{Reading, TrialRun};
 use aegis_updates_model::data::timing::RestartTimes;
 use aegis_updates_model::data::trial::{Conversion, Files, TrialOutcome};
-use aegis_updates_model::data::unknown::Unknown;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use rustix::fs::Access;
 use rustix::process::{Pid, Signal, kill_process};
@@ -105,7 +105,7 @@ pub async fn run(
     trial: &TrialJob,
     adapter: &Adapter,
     is_wanted: impl Fn() -> bool,
-) -> Result<TrialOutcome, Unknown> {
+) -> Result<TrialOutcome, DataError> {
     if trial.is_background {
         aegis_updates_host_os::system::background::lower_priority();
     }
@@ -121,7 +121,7 @@ pub async fn run(
         None => data.disk_usage()?,
     };
     if let Some(free_bytes) = sandbox::available_memory().filter(|free| *free < needed_bytes) {
-        return Err(Unknown::NoMemory {
+        return Err(DataError::NoMemory {
             needed_bytes,
             free_bytes,
         });
@@ -129,7 +129,7 @@ pub async fn run(
     let copy = match &trial.files {
         Files::Live => None,
         Files::Copy(id) if store.files_of(id).is_err_and(|it| it.is_not_found()) => {
-            return Err(Unknown::missing_copy(id));
+            return Err(DataError::missing_copy(id));
         }
         Files::Copy(id) => Some(id),
     };
@@ -144,7 +144,7 @@ pub async fn run(
     };
     let outcome = tokio::select! {
         outcome = enter_namespaces() => outcome,
-        () = cancelled => Err(Unknown::failed("it was cancelled")),
+        () = cancelled => Err(DataError::failed("it was cancelled")),
     };
     let outcome = match (outcome, &trial.conversion) {
         (Ok(outcome), Some(job)) if outcome.steps.iter().all(Result::is_ok) => {
@@ -179,8 +179,8 @@ pub async fn run(
 }
 
 /// Runs this program again in the namespaces, where it calls `run_isolated`, and parses its output.
-async fn enter_namespaces() -> Result<TrialOutcome, Unknown> {
-    let failed = |error: io::Error| Unknown::failed(error.to_string());
+async fn enter_namespaces() -> Result<TrialOutcome, DataError> {
+    let failed = |error: io::Error| DataError::failed(error.to_string());
     let mut command = sandbox::unshare();
     command
         .arg(std::env::current_exe().map_err(failed)?)
@@ -192,7 +192,7 @@ async fn enter_namespaces() -> Result<TrialOutcome, Unknown> {
         .kill_on_drop(true);
     let mut child = command
         .spawn()
-        .map_err(|error| Unknown::unavailable(format!("cannot run unshare: {error}")))?;
+        .map_err(|error| DataError::unavailable(format!("cannot run unshare: {error}")))?;
     // Keep standard input open. The isolated process exits when it closes.
     let _lifeline = child.stdin.take();
     let output = child.wait_with_output().await.map_err(failed)?;
@@ -201,7 +201,7 @@ async fn enter_namespaces() -> Result<TrialOutcome, Unknown> {
     }
     // Either this host allows no sandbox at all, or this one was killed.
     sandbox::probe().await?;
-    Err(Unknown::failed(describe_failure("the sandbox", &output)))
+    Err(DataError::failed(describe_failure("the sandbox", &output)))
 }
 
 /// The first process inside the namespaces. Prints the result of the steps as JSON.
@@ -228,7 +228,7 @@ async fn run_steps(
     trial: &TrialJob,
     adapter: &Adapter,
     install: &Install,
-) -> Result<TrialOutcome, Unknown> {
+) -> Result<TrialOutcome, DataError> {
     let root = Owner {
         user: 0,
         group: 0,
@@ -296,7 +296,7 @@ async fn run_steps(
                 }
                 Err(why) => match child.try_wait() {
                     Ok(Some(status)) => Err(anyhow!("exited ({status})")),
-                    _ if matches!(why, Unknown::BadResponse { .. }) => {
+                    _ if matches!(why, DataError::BadResponse { .. }) => {
                         Err(anyhow!("reports healthy but serves no data ({why})"))
                     }
                     _ => return Err(why),
@@ -348,9 +348,9 @@ async fn start(
     launch: &Launch,
     directory: &Path,
     install: &Install,
-) -> Result<Child, Unknown> {
+) -> Result<Child, DataError> {
     let start_error = |error: io::Error| {
-        Unknown::unavailable(format!("cannot start {}: {error}", name.display()))
+        DataError::unavailable(format!("cannot start {}: {error}", name.display()))
     };
     let opened = opened.map_err(start_error)?;
     let release_source = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
@@ -425,7 +425,7 @@ async fn count(
     data: &DataDir,
     known_items: &KnownItems,
     started_unix_ms: u64,
-) -> Result<(Reading, Survey), Unknown> {
+) -> Result<(Reading, Survey), DataError> {
     let context = Context {
         server: Server::Trial,
         known: known_items.clone(),
@@ -436,11 +436,11 @@ async fn count(
     // The survey blocks, so it must not run while a request's timeout does.
     let survey = Survey::after_start(started_unix_ms, || adapter.survey(data))
         .await
-        .map_err(Unknown::from);
+        .map_err(DataError::from);
     let (reading, survey) = adapter.count(&context, async { survey }).await?;
     if reading.refused().count() == reading.models.len() {
         let why = reading.refused().next().map(|(_, why)| why.clone());
-        return Err(why.unwrap_or(Unknown::NotCountable));
+        return Err(why.unwrap_or(DataError::NotCountable));
     }
     Ok((reading, survey))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aegis_updates_host_database::adapter::Adapter;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 
 use super::launcher::Helper;
 use super::state::State;
@@ -26,7 +26,7 @@ pub enum Error {
     #[error("the node is not verified since its last restart, and may still need copy {0}")]
     InUse(CopyId),
     #[error(transparent)]
-    Failed(#[from] Unknown),
+    Failed(#[from] DataError),
 }
 
 impl Catalog {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_database::copies::{Store, StoreNote};
 use aegis_updates_host_os::storage::files::{self, run_blocking};
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::data::procedure::whole_copy_of;
 
 use super::session::Session;
@@ -60,14 +60,14 @@ impl Session<'_> {
     pub(super) async fn check_whole_copy_is_usable(
         &mut self,
         target: Digest,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let Some(location) = self.state.location() else {
             return Ok(());
         };
         let find = move || Store::open(&location.path).ok()?.exposed_copy_of(target);
         match run_blocking(find).await {
             Some(note) if whole_copy_of(self, target).await?.is_none() => {
-                Err(Unknown::unavailable(note.to_string()))
+                Err(DataError::unavailable(note.to_string()))
             }
             _ => Ok(()),
         }

@@ -14,9 +14,9 @@ use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_host_os::system::spans;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Count, Items, Reading};
 use aegis_updates_model::data::reasons::Finding;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::host::Sampling;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -54,7 +54,7 @@ impl GraphCount {
 type GraphVersion = (ProcessIdentity, u64, SystemTime);
 
 impl Session<'_> {
-    pub(super) async fn count_live(&self, sampling: Sampling) -> Result<Reading, Unknown> {
+    pub(super) async fn count_live(&self, sampling: Sampling) -> Result<Reading, DataError> {
         let (adapter, control) = (&self.site.adapter, self.site.control());
         let mut reading = match sampling {
             Sampling::Once if self.is_impatient => self.count_if_healthy().await?,
@@ -85,7 +85,7 @@ impl Session<'_> {
                 break;
             } else if Instant::now() >= deadline {
                 let detail = health.detail;
-                return Err(Unknown::Unhealthy { detail });
+                return Err(DataError::Unhealthy { detail });
             }
             sleep(RETRY_PAUSE).await;
         }
@@ -102,7 +102,7 @@ impl Session<'_> {
 
     /// Counts the data as of `count_not_before`. Fails unless the process would pass a health probe at
     /// that moment, and still runs at the end.
-    pub(super) async fn count_and_probe(&self, sampling: Sampling) -> Result<Reading, Unknown> {
+    pub(super) async fn count_and_probe(&self, sampling: Sampling) -> Result<Reading, DataError> {
         let Some(moment) = self.count_not_before else {
             return self.count_live(sampling).await;
         };
@@ -113,7 +113,7 @@ impl Session<'_> {
             health
                 .healthy
                 .then_some(())
-                .ok_or(Unknown::Unhealthy { detail })
+                .ok_or(DataError::Unhealthy { detail })
         };
         let count = async { Ok(self.count_live(sampling).await) };
         let ((), counted) = tokio::try_join!(probe, count)?;
@@ -122,7 +122,7 @@ impl Session<'_> {
             .running()
             .is_some_and(ProcessIdentity::is_running)
         {
-            return Err(Unknown::failed("the database has restarted again"));
+            return Err(DataError::failed("the database has restarted again"));
         }
         counted
     }
@@ -146,7 +146,7 @@ impl Session<'_> {
         }
     }
 
-    pub(super) async fn survey(&self) -> Result<Option<Survey>, Unknown> {
+    pub(super) async fn survey(&self) -> Result<Option<Survey>, DataError> {
         match self.state.location() {
             Some(_) if self.site.adapter.surveys_files() => self.file_job(FileJob::Survey).await,
             _ => Ok(None),
@@ -167,7 +167,7 @@ impl Session<'_> {
     }
 
     /// Counts at least twice, and returns the last reading with the items that changed meanwhile.
-    async fn sample_until(&self, is_done: impl Fn(&Survey) -> bool) -> Result<Reading, Unknown> {
+    async fn sample_until(&self, is_done: impl Fn(&Survey) -> bool) -> Result<Reading, DataError> {
         let mut next = Instant::now() + SAMPLING_INTERVAL;
         let (mut last, _) = self.count_patiently().await?;
         loop {
@@ -183,16 +183,16 @@ impl Session<'_> {
         }
     }
 
-    async fn count_if_healthy(&self) -> Result<Reading, Unknown> {
+    async fn count_if_healthy(&self) -> Result<Reading, DataError> {
         let health = self.site.adapter.health().await;
         if !health.healthy {
             let detail = health.detail;
-            return Err(Unknown::Unhealthy { detail });
+            return Err(DataError::Unhealthy { detail });
         }
         Ok(self.count_once().await?.0)
     }
 
-    async fn count_once(&self) -> Result<(Reading, Survey), Unknown> {
+    async fn count_once(&self) -> Result<(Reading, Survey), DataError> {
         let (adapter, cache) = (&self.site.adapter, &self.protector.graph_count);
         let version = self.graph_version();
         let graph = version.and_then(|it| cache.at(it));
@@ -234,7 +234,7 @@ impl Session<'_> {
     }
 
     /// Counts the live database, and retries while it stalls or returns errors.
-    async fn count_patiently(&self) -> Result<(Reading, Survey), Unknown> {
+    async fn count_patiently(&self) -> Result<(Reading, Survey), DataError> {
         let began = Instant::now();
         loop {
             let counted = self.count_once().await;
@@ -245,7 +245,7 @@ impl Session<'_> {
             };
             let limit = match &counted {
                 Ok((reading, _)) if reading.refused().next().is_none() => Duration::ZERO,
-                Err(Unknown::NoResponse { .. }) if is_running() => STALL_TIMEOUT,
+                Err(DataError::NoResponse { .. }) if is_running() => STALL_TIMEOUT,
                 Err(why) if !why.may_pass() => Duration::ZERO,
                 _ => ERROR_TIMEOUT,
             };
@@ -272,7 +272,7 @@ impl Session<'_> {
 }
 
 /// Names the files that no model claims, or the reason why they are unknown.
-fn find_unclaimed(survey: Result<Option<Survey>, Unknown>) -> Option<Finding> {
+fn find_unclaimed(survey: Result<Option<Survey>, DataError>) -> Option<Finding> {
     match survey {
         Ok(survey) => {
             let survey = survey?;
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn failed_survey_is_reported_and_empty_one_is_not() {
-        let why = Unknown::failed("the helper was killed");
+        let why = DataError::failed("the helper was killed");
         assert_eq!(
             find_unclaimed(Err(why.clone())),
             Some(Finding::NotSurveyed(why))

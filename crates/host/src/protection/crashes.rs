@@ -2,7 +2,7 @@
 
 use aegis_updates_host_database::adapter::aegis::survey::exit;
 use aegis_updates_model::data::carry::Run;
-use aegis_updates_model::data::{Finding, Unknown};
+use aegis_updates_model::data::{DataError, Finding};
 use aegis_updates_node::data::procedure;
 use aegis_updates_node::data::records::Records;
 
@@ -55,7 +55,7 @@ impl<'a> CrashMonitor<'a> {
 
     /// Checks the data if the watched process has exited, and ends the watch after the plan. Returns the
     /// findings until `confirm_reported`.
-    pub async fn run_pass(&self) -> Result<Vec<Finding>, Unknown> {
+    pub async fn run_pass(&self) -> Result<Vec<Finding>, DataError> {
         let applied = self.protector.site.link.applied();
         let is_needed = applied.is_none_or(|it| it.is_plan_active) || self.protector.is_failing();
         let is_due = match self.watch() {
@@ -73,7 +73,7 @@ impl<'a> CrashMonitor<'a> {
         procedure::check_after_crash(&mut session, is_needed).await
     }
 
-    pub async fn confirm_reported(&self, reported: &[Finding]) -> Result<(), Unknown> {
+    pub async fn confirm_reported(&self, reported: &[Finding]) -> Result<(), DataError> {
         let mut session = Session::begin(self.protector).await?;
         procedure::confirm_crash_findings(&mut session, reported).await
     }

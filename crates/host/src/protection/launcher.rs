@@ -16,7 +16,7 @@ use aegis_updates_host_os::storage::job_file::{JobDocument, write};
 use aegis_updates_host_os::storage::{files, json_file};
 use aegis_updates_host_os::system::tools::describe_failure;
 use aegis_updates_model::data::copy::CopyInfo;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use serde::de::DeserializeOwned;
 use tokio::process::Command;
 
@@ -57,7 +57,7 @@ impl Helper {
     }
 
     /// Runs a job and waits for its result.
-    pub(crate) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
+    pub(crate) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, DataError> {
         let mut attempts_left = match job {
             Job::Files(..) => FILE_JOB_ATTEMPTS,
             _ => 1,
@@ -76,7 +76,7 @@ impl Helper {
             attempts_left -= 1;
             if attempts_left == 0 {
                 let why = describe_failure("the helper process", &output);
-                return Err(Unknown::failed(why));
+                return Err(DataError::failed(why));
             }
         }
     }
@@ -87,7 +87,7 @@ impl Helper {
         &self,
         location: Location,
         is_known_empty: bool,
-    ) -> Result<Vec<CopyInfo>, Unknown> {
+    ) -> Result<Vec<CopyInfo>, DataError> {
         let path = location.path.clone();
         let listed = run_blocking(move || {
             let store = Store::open(&path).ok();
@@ -102,7 +102,7 @@ impl Helper {
     }
 
     /// Starts a job that outlives the daemon. It is not the daemon's child, because PM2 kills those.
-    pub(super) async fn spawn(&self, job: Job) -> Result<(), Unknown> {
+    pub(super) async fn spawn(&self, job: Job) -> Result<(), DataError> {
         let file = self.write_job(job).await?;
         let detach = || vec!["setsid".into(), "--fork".into()];
         let wrapper = self.transient_unit.clone().unwrap_or_else(detach);
@@ -114,7 +114,7 @@ impl Helper {
     }
 
     /// Removes the job files and scratch copies that an earlier daemon left behind.
-    pub(super) async fn clean_up(&self) -> Result<(), Unknown> {
+    pub(super) async fn clean_up(&self) -> Result<(), DataError> {
         let own_prefix = owner_prefix();
         for path in files::entries(&self.directory).unwrap_or_default() {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -171,6 +171,6 @@ impl Helper {
     }
 }
 
-fn cannot_start(why: impl std::fmt::Display) -> Unknown {
-    Unknown::failed(format!("cannot start the helper process: {why}"))
+fn cannot_start(why: impl std::fmt::Display) -> DataError {
+    DataError::failed(format!("cannot start the helper process: {why}"))
 }

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use tokio::time::{Instant, sleep};
 
 use super::site::Site;
 use crate::helper::Job;
-use crate::helper::listener::{Control, Settings};
+use crate::helper::listener::{Control, ListenerSettings};
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(3);
 /// Covers the listener's start and its wait for the requests in flight.
@@ -16,10 +16,10 @@ pub(super) const START_TIMEOUT: Duration = Duration::from_secs(25);
 /// Starts the listener if necessary, and waits until `is_done` returns true.
 pub(super) async fn await_listener(
     site: &Site,
-    settings: &Settings,
+    settings: &ListenerSettings,
     timeout: Duration,
     is_done: impl Fn(&Control) -> bool,
-) -> Result<(), Unknown> {
+) -> Result<(), DataError> {
     let (control, deadline) = (site.control(), Instant::now() + timeout);
     let mut is_started = false;
     while !is_done(&control) {
@@ -30,10 +30,10 @@ pub(super) async fn await_listener(
             is_started = true;
         }
         if let Some(error) = control.take_error() {
-            return Err(Unknown::failed(error));
+            return Err(DataError::failed(error));
         }
         if Instant::now() >= deadline {
-            return Err(Unknown::failed(format!(
+            return Err(DataError::failed(format!(
                 "timed out waiting for the write listener, which has {} statements left",
                 control.pending_count()
             )));

@@ -51,9 +51,9 @@ use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::status::{DataStatus, LostData};
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_model::plans::findings::NodeFinding;
@@ -322,7 +322,7 @@ impl Protector {
         let limit = copy.timeout;
         let why = format!("copying the data directory timed out after {limit}");
         let prepared = timeout(limit.as_duration(), prepare).await;
-        Ok(prepared.map_err(|_| Objection::Failed(Unknown::failed(why)))??)
+        Ok(prepared.map_err(|_| Objection::Failed(DataError::failed(why)))??)
     }
 
     /// Checks that a `--back-up-data` copy fits, and also the files that its restore would replace.

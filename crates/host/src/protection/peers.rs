@@ -12,7 +12,7 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::process::tcp::{self, StateFlags};
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::address::is_local;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use futures_util::future::try_join_all;
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::listener_start::POLL_INTERVAL;
 use super::site::Site;
 use super::state::State;
-use crate::helper::listener::Settings;
+use crate::helper::listener::ListenerSettings;
 
 /// How long Aegis pauses in total between its attempts to reach one peer, and a margin for the next.
 const RETRY_PAUSES: Duration = Duration::from_millis(700);
@@ -71,7 +71,7 @@ pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
 pub(crate) async fn local_settings(
     address: &str,
     launch: Option<&Launch>,
-) -> Result<Settings, Unknown> {
+) -> Result<ListenerSettings, DataError> {
     let database = resolve_one(address).await?;
     let bind = launch.and_then(|launch| CommandLine::of(launch).host);
     let bind = bind.unwrap_or(database.ip()).to_canonical();
@@ -79,7 +79,7 @@ pub(crate) async fn local_settings(
     let refuses_clients = (bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED)
         && database.ip() == database.ip().to_canonical()
         && is_local(database.ip());
-    Ok(Settings {
+    Ok(ListenerSettings {
         database,
         bind,
         refuses_clients,
@@ -116,11 +116,11 @@ pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
 }
 
 /// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.
-pub(crate) async fn resolve_one(address: &str) -> Result<SocketAddr, Unknown> {
+pub(crate) async fn resolve_one(address: &str) -> Result<SocketAddr, DataError> {
     let addresses = lookup_host(address)
         .await
-        .map_err(|error| Unknown::failed(format!("cannot resolve {address}: {error}")))?;
+        .map_err(|error| DataError::failed(format!("cannot resolve {address}: {error}")))?;
     addresses
         .min_by_key(SocketAddr::is_ipv6)
-        .ok_or_else(|| Unknown::failed(format!("{address} has no IP address")))
+        .ok_or_else(|| DataError::failed(format!("{address} has no IP address")))
 }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -59,15 +59,15 @@ impl DataPreview {
     /// Whether `warnings` reports a refused login that works now. The check is cheap, because a
     /// refused login is not sent again.
     async fn is_login_corrected(&self, warnings: &[String]) -> bool {
-        warnings.contains(&count_warning(&Unknown::LoginRefused))
-            && self.adapter.probe_count().await != Err(Unknown::LoginRefused)
+        warnings.contains(&count_warning(&DataError::LoginRefused))
+            && self.adapter.probe_count().await != Err(DataError::LoginRefused)
     }
 
     async fn collect_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         match self.adapter.probe_count().await {
             Ok(()) => {}
-            Err(Unknown::NotCountable) => {
+            Err(DataError::NotCountable) => {
                 let why = self.adapter.why_uncountable();
                 return vec![format!("data is not checked: {why}")];
             }
@@ -97,6 +97,6 @@ impl DataPreview {
     }
 }
 
-fn count_warning(why: &Unknown) -> String {
+fn count_warning(why: &DataError) -> String {
     format!("data is counted on copies, which takes longer, because {why}")
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::Finding;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_node::data::procedure::{self, RebootNote};
 use aegis_updates_node::host_machine::{DataOutcome, EffectOutput, Failure, FailureKind};
@@ -22,7 +22,7 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Runs the last part of an operator's drain.
 pub async fn prepare(protector: &Protector, time_limit: Millis) -> Result<EffectOutput, Failure> {
     let prepared = timeout(time_limit.as_duration(), export(protector)).await;
-    let timed_out = |_| Err(Unknown::failed(format!("timed out after {time_limit}")));
+    let timed_out = |_| Err(DataError::failed(format!("timed out after {time_limit}")));
     prepared.unwrap_or_else(timed_out).map_err(|why| {
         let kind = match why.is_disk_full() {
             true => FailureKind::DiskFull,
@@ -32,7 +32,7 @@ pub async fn prepare(protector: &Protector, time_limit: Millis) -> Result<Effect
     })
 }
 
-async fn export(protector: &Protector) -> Result<EffectOutput, Unknown> {
+async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     let site = &protector.site;
     let Ok(aegis) = site.adapter.as_aegis() else {
         return Ok(EffectOutput::Nothing);

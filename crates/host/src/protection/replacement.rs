@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{LostData, Unknown};
+use aegis_updates_model::data::{DataError, LostData};
 use aegis_updates_model::fleet::observation::Database;
 use aegis_updates_node::data::procedure;
 use tokio::time::{Instant, sleep};
@@ -104,13 +104,13 @@ impl<'a> ReplacementMonitor<'a> {
         state.map_or_else(Vec::new, |it| it.records.overwritten().to_vec())
     }
 
-    pub async fn confirm_reported(&self, reported: &[LostData]) -> Result<(), Unknown> {
+    pub async fn confirm_reported(&self, reported: &[LostData]) -> Result<(), DataError> {
         let mut session = Session::begin(self.protector).await?;
         procedure::confirm_overwritten(&mut session, reported).await
     }
 
     /// Runs the check if it is due.
-    pub async fn run_pass(&mut self) -> Result<(), Unknown> {
+    pub async fn run_pass(&mut self) -> Result<(), DataError> {
         let probes = &self.protector.probed_binaries;
         let Some((probed, binaries)) = probes.get().zip(self.binaries()) else {
             return Ok(());
@@ -149,7 +149,7 @@ impl<'a> ReplacementMonitor<'a> {
         };
         let pause = pause.max(began.elapsed() * PAUSE_FACTOR);
         self.next = Some((probed, Instant::now() + pause));
-        let may_pass = result.as_ref().is_err_and(Unknown::may_pass);
+        let may_pass = result.as_ref().is_err_and(DataError::may_pass);
         if !may_pass || pause >= GIVE_UP_INTERVAL {
             probes.record_examined(probed);
         }

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use aegis_updates_host_database::adapter::aegis::count::RowCounter;
 use aegis_updates_host_database::adapter::{Aegis, Peer};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::row_gaps::{Comparison, RowGaps, Tables};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
@@ -28,10 +28,13 @@ enum Depth {
 
 impl Depth {
     /// Keeps a database that hangs from delaying a restart with a request that is not essential.
-    async fn limit<T>(self, step: impl Future<Output = Result<T, Unknown>>) -> Result<T, Unknown> {
+    async fn limit<T>(
+        self,
+        step: impl Future<Output = Result<T, DataError>>,
+    ) -> Result<T, DataError> {
         let seconds = if self == Self::Quick { 2 } else { 15 };
         let result = timeout(Duration::from_secs(seconds), step).await;
-        result.map_err(|_| Unknown::NoResponse {
+        result.map_err(|_| DataError::NoResponse {
             detail: format!("the count took over {seconds}s"),
         })?
     }
@@ -107,7 +110,10 @@ impl<'a> Nodes<'a> {
     }
 }
 
-async fn count(counter: &RowCounter<'_>, list: Result<Items, Unknown>) -> Result<Tables, Unknown> {
+async fn count(
+    counter: &RowCounter<'_>,
+    list: Result<Items, DataError>,
+) -> Result<Tables, DataError> {
     Ok(counter.count(&list?).await)
 }
 
@@ -117,7 +123,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use aegis_updates_host_database::adapter::RejoinEvidence;
-    use aegis_updates_host_database::adapter::aegis::Settings;
+    use aegis_updates_host_database::adapter::aegis::AegisSettings;
     use axum::Json;
     use axum::http::StatusCode;
     use axum::routing::{get, post};
@@ -156,7 +162,7 @@ mod tests {
             name: "n2".to_owned(),
             address: serve(remote, queries.clone()).await,
         }];
-        let settings = Settings {
+        let settings = AegisSettings {
             address: address.clone(),
             node_id: "n1".to_owned(),
             advertised: None,

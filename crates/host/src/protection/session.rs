@@ -24,6 +24,7 @@ use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::Fence;
 use aegis_updates_model::data::layout::{Layout, Storage};
 use aegis_updates_model::data::other_files::OtherFiles;
@@ -31,7 +32,6 @@ use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::trial::{Conversion, Files, Trial, TrialOutcome};
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::host::{DataHost, Process, Sampling};
 use aegis_updates_node::data::records::Records;
 use serde::de::DeserializeOwned;
@@ -67,12 +67,12 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     /// Waits for the running step to end, and then adopts any export that a shutdown has left.
-    pub async fn begin(protector: &'a Protector) -> Result<Self, Unknown> {
+    pub async fn begin(protector: &'a Protector) -> Result<Self, DataError> {
         Self::adopting(protector, protector.state_file.lock().await?).await
     }
 
     /// Like `begin`, but returns `None` while another step is running.
-    pub async fn try_begin(protector: &'a Protector) -> Result<Option<Self>, Unknown> {
+    pub async fn try_begin(protector: &'a Protector) -> Result<Option<Self>, DataError> {
         match protector.state_file.try_lock().await? {
             Some(state) => Self::adopting(protector, state).await.map(Some),
             None => Ok(None),
@@ -82,7 +82,7 @@ impl<'a> Session<'a> {
     async fn adopting(
         protector: &'a Protector,
         mut state: StateGuard<'a>,
-    ) -> Result<Self, Unknown> {
+    ) -> Result<Self, DataError> {
         Box::pin(protector.secrets.adopt_stop_export(&mut state)).await?;
         Ok(Self::new(protector, state))
     }
@@ -102,13 +102,13 @@ impl<'a> Session<'a> {
         }
     }
 
-    pub(super) fn known_location(&self) -> Result<Location, Unknown> {
+    pub(super) fn known_location(&self) -> Result<Location, DataError> {
         self.state
             .location()
-            .ok_or_else(|| Unknown::unavailable("the data directory is unknown"))
+            .ok_or_else(|| DataError::unavailable("the data directory is unknown"))
     }
 
-    pub(super) async fn file_job<T: DeserializeOwned>(&self, job: FileJob) -> Result<T, Unknown> {
+    pub(super) async fn file_job<T: DeserializeOwned>(&self, job: FileJob) -> Result<T, DataError> {
         let location = self.known_location()?;
         self.site.helper.run(Job::Files(location, job)).await
     }
@@ -119,16 +119,16 @@ impl DataHost for Session<'_> {
         unix_ms()
     }
 
-    async fn load(&mut self) -> Result<Records, Unknown> {
+    async fn load(&mut self) -> Result<Records, DataError> {
         Ok(self.state.stored().records.clone())
     }
 
-    async fn store(&mut self, records: &Records) -> Result<(), Unknown> {
+    async fn store(&mut self, records: &Records) -> Result<(), DataError> {
         self.state.records = records.clone();
         self.state.persist().await
     }
 
-    async fn observe_process(&mut self) -> Result<Process, Unknown> {
+    async fn observe_process(&mut self) -> Result<Process, DataError> {
         self.state.observe_process().await
     }
 
@@ -155,14 +155,14 @@ impl DataHost for Session<'_> {
         self.site.adapter.is_countable().await
     }
 
-    async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
+    async fn count(&mut self, sampling: Sampling) -> Result<Reading, DataError> {
         let began = Instant::now();
         let reading = spans::step("count", self.count_and_probe(sampling)).await?;
         self.observations.add_count(&reading, began.elapsed());
         Ok(reading)
     }
 
-    async fn memory(&mut self) -> Result<MemoryState, Unknown> {
+    async fn memory(&mut self) -> Result<MemoryState, DataError> {
         let run = self.run();
         let Some(location) = self.state.location() else {
             return Ok(MemoryState::without_files(run));
@@ -187,26 +187,26 @@ impl DataHost for Session<'_> {
         self.find_save_since(unix_ms).await
     }
 
-    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, Unknown> {
+    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, DataError> {
         match self.site.adapter.surveys_files() {
             true => self.file_job(FileJob::TornModels(unix_ms)).await,
             false => Ok(BTreeSet::new()),
         }
     }
 
-    async fn has_secrets(&mut self) -> Result<bool, Unknown> {
+    async fn has_secrets(&mut self) -> Result<bool, DataError> {
         self.site.adapter.as_aegis()?.has_secrets().await
     }
 
-    async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown> {
+    async fn export(&mut self, mode: ExportMode) -> Result<Exported, DataError> {
         spans::step("export", self.protector.secrets.export(&self.state, mode)).await
     }
 
-    async fn import(&mut self, parts: Export) -> Result<Export, Unknown> {
+    async fn import(&mut self, parts: Export) -> Result<Export, DataError> {
         spans::step("import", self.protector.secrets.import(&self.state, parts)).await
     }
 
-    async fn delete_export(&mut self) -> Result<(), Unknown> {
+    async fn delete_export(&mut self) -> Result<(), DataError> {
         self.protector.secrets.delete_export().await
     }
 
@@ -214,7 +214,7 @@ impl DataHost for Session<'_> {
         self.find_unprotected().await
     }
 
-    async fn check_write_store(&mut self) -> Result<(), Unknown> {
+    async fn check_write_store(&mut self) -> Result<(), DataError> {
         // Only a node that peers replicate to needs the listener.
         let standby = &self.protector.standby;
         match standby.watch_for_outages(&mut self.state).await? {
@@ -223,11 +223,11 @@ impl DataHost for Session<'_> {
         }
     }
 
-    async fn try_fence(&mut self) -> Result<(), Unknown> {
+    async fn try_fence(&mut self) -> Result<(), DataError> {
         self.protector.fence.check_source().await
     }
 
-    async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
+    async fn shut_out_clients(&mut self) -> Result<(), DataError> {
         spans::step("fence", self.protector.fence.hold(&mut self.state)).await
     }
 
@@ -239,7 +239,7 @@ impl DataHost for Session<'_> {
         self.site.control().fence()
     }
 
-    async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
+    async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, DataError> {
         let began = Instant::now();
         let outcome = spans::step("trial", self.run_trial(task, trial, None)).await?;
         self.observations
@@ -252,7 +252,7 @@ impl DataHost for Session<'_> {
         task: &DataTask,
         conversion: &Conversion,
         source: Option<&Trial>,
-    ) -> Result<Reading, Unknown> {
+    ) -> Result<Reading, DataError> {
         tracing::info!(
             model = conversion.model,
             "converting data for the previous binary"
@@ -274,12 +274,12 @@ impl DataHost for Session<'_> {
             .run_trial(task, trial, Some(conversion.clone()))
             .await?;
         if let Some(model) = outcome.torn.take(&conversion.model) {
-            return Err(Unknown::Torn { model });
+            return Err(DataError::Torn { model });
         }
-        outcome.reading().cloned().map_err(Unknown::unavailable)
+        outcome.reading().cloned().map_err(DataError::unavailable)
     }
 
-    async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {
+    async fn copies(&mut self) -> Result<Vec<CopyInfo>, DataError> {
         let Some(location) = self.state.location() else {
             return Ok(Vec::new());
         };
@@ -299,21 +299,21 @@ impl DataHost for Session<'_> {
         Ok(copies)
     }
 
-    async fn check_room(&mut self, copies: u64) -> Result<(), Unknown> {
+    async fn check_room(&mut self, copies: u64) -> Result<(), DataError> {
         spans::step("check_room", self.file_job(FileJob::CheckRoom { copies })).await
     }
 
-    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown> {
+    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), DataError> {
         self.protector.copy_upkeep.record_empty(None);
         let (id, binary) = (id.clone(), Some(binary));
         spans::step("copy", self.file_job(FileJob::Save { id, kind, binary })).await
     }
 
-    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
+    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, DataError> {
         self.file_job(FileJob::Changes(copy.clone())).await
     }
 
-    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, Unknown> {
+    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, DataError> {
         let Some(scope) = Scope::of(&self.site.adapter) else {
             return Ok(OtherFiles::new());
         };
@@ -344,7 +344,7 @@ impl DataHost for Session<'_> {
         &mut self,
         copy: &CopyId,
         models: Option<&BTreeSet<String>>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         // The start lock keeps a process manager from starting the database on half-restored files.
         // It stays until this host next starts a binary.
         let install = self.site.install.clone();
@@ -353,7 +353,7 @@ impl DataHost for Session<'_> {
         spans::step("restore", self.file_job(FileJob::Restore { copy, models })).await
     }
 
-    async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown> {
+    async fn delete(&mut self, copy: &CopyId) -> Result<(), DataError> {
         spans::step("delete_copy", self.file_job(FileJob::Delete(copy.clone()))).await
     }
 }

@@ -7,9 +7,9 @@ use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::storage::json_file;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
+use aegis_updates_model::data::error::{DataError, WrongState};
 use aegis_updates_model::data::reading::{Count, Reading};
 use aegis_updates_model::data::task::DataTask;
-use aegis_updates_model::data::unknown::{Unknown, WrongState};
 use aegis_updates_node::data::records::{Origin, Records};
 use aegis_updates_node::data::row_gaps::RowGaps;
 use serde::{Deserialize, Serialize};
@@ -53,7 +53,7 @@ pub struct State {
 /// finding missed rows. It does not imply that a listener is running or held.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Coverage {
-    pub listener: crate::helper::listener::Settings,
+    pub listener: crate::helper::listener::ListenerSettings,
     /// By how many rows each table differed from each peer's when the watch began.
     pub row_gaps: RowGaps,
 }
@@ -96,13 +96,13 @@ struct OldRestart {
 }
 
 impl State {
-    pub async fn load(helper: &Helper) -> Result<Self, Unknown> {
+    pub async fn load(helper: &Helper) -> Result<Self, DataError> {
         let path = helper.directory.join(FILE);
         let stored = run_blocking(move || json_file::read::<Stored>(&path)).await?;
         Ok(stored.map(Stored::migrate).transpose()?.unwrap_or_default())
     }
 
-    pub async fn save(&self, helper: &Helper) -> Result<(), Unknown> {
+    pub async fn save(&self, helper: &Helper) -> Result<(), DataError> {
         let (helper, state) = (helper.clone(), self.clone());
         let saved = run_blocking(move || {
             helper.create_directory()?;

@@ -8,7 +8,7 @@ use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::data::host::Process;
 use tokio::sync::{Mutex, MutexGuard};
 
@@ -44,12 +44,12 @@ impl StateFile {
         }
     }
 
-    pub async fn lock(&self) -> Result<StateGuard<'_>, Unknown> {
+    pub async fn lock(&self) -> Result<StateGuard<'_>, DataError> {
         self.load(self.lock.lock().await).await
     }
 
     /// Returns `None` while a step is running.
-    pub async fn try_lock(&self) -> Result<Option<StateGuard<'_>>, Unknown> {
+    pub async fn try_lock(&self) -> Result<Option<StateGuard<'_>>, DataError> {
         match self.lock.try_lock() {
             Ok(lock) => self.load(lock).await.map(Some),
             Err(_) => Ok(None),
@@ -61,7 +61,7 @@ impl StateFile {
         self.published.locked().clone()
     }
 
-    async fn load<'a>(&'a self, lock: MutexGuard<'a, ()>) -> Result<StateGuard<'a>, Unknown> {
+    async fn load<'a>(&'a self, lock: MutexGuard<'a, ()>) -> Result<StateGuard<'a>, DataError> {
         let state = State::load(&self.site.helper).await?;
         Ok(StateGuard {
             file: self,
@@ -94,7 +94,7 @@ impl StateGuard<'_> {
     }
 
     /// Writes the state if it has changed.
-    pub async fn persist(&mut self) -> Result<(), Unknown> {
+    pub async fn persist(&mut self) -> Result<(), DataError> {
         if self.state != *self.stored {
             self.state.save(&self.file.site.helper).await?;
             self.stored = self.file.publish(&self.state);
@@ -103,10 +103,10 @@ impl StateGuard<'_> {
     }
 
     /// Finds the database's process, and stores the settings with which it was started.
-    pub async fn observe_process(&mut self) -> Result<Process, Unknown> {
+    pub async fn observe_process(&mut self) -> Result<Process, DataError> {
         let site = &self.file.site;
         let running = RunningProcess::find(&*site.process, &site.digests).await;
-        let running = running.map_err(|error| Unknown::failed(error.to_string()))?;
+        let running = running.map_err(|error| DataError::failed(error.to_string()))?;
         self.running = running.map(|running| running.identity);
         let Some(RunningProcess { identity, digest }) = running else {
             let digests = site.digests.clone();
@@ -119,7 +119,7 @@ impl StateGuard<'_> {
         if !self.records.has_started() || self.launch_of(digest).is_none() {
             let launch = Launch::from_pid(identity.pid);
             let why = "cannot read the arguments of the database's process";
-            let launch = launch.ok_or_else(|| Unknown::failed(why))?;
+            let launch = launch.ok_or_else(|| DataError::failed(why))?;
             self.record_launch(digest, launch);
             self.confinement = Confinement::of(identity.pid);
             self.persist().await?;

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::trial::{Conversion, Trial, TrialOutcome};
-use aegis_updates_model::data::unknown::Unknown;
 
 use super::session::Session;
 use crate::helper::Job;
@@ -21,7 +21,7 @@ impl Session<'_> {
         task: &DataTask,
         trial: &Trial,
         conversion: Option<Conversion>,
-    ) -> Result<TrialOutcome, Unknown> {
+    ) -> Result<TrialOutcome, DataError> {
         let (mut steps, mut absent) = (Vec::new(), None);
         for &binary in &trial.binaries {
             let launch = self.trial_launch(task, &trial.files, binary).await?;
@@ -58,7 +58,7 @@ impl Session<'_> {
         trial: &Trial,
         location: Location,
         steps: Vec<Step>,
-    ) -> Result<TrialJob, Unknown> {
+    ) -> Result<TrialJob, DataError> {
         Ok(TrialJob {
             location,
             files: trial.files.clone(),
@@ -81,7 +81,7 @@ impl Session<'_> {
     }
 
     /// Returns the path of a stored or installed binary.
-    pub(super) async fn find_release(&self, binary: Digest) -> Result<PathBuf, Unknown> {
+    pub(super) async fn find_release(&self, binary: Digest) -> Result<PathBuf, DataError> {
         let install = self.site.install.clone();
         let digests = self.site.digests.clone();
         let directories = match install.releases_dir() {
@@ -96,6 +96,6 @@ impl Session<'_> {
             })
         });
         let why = format!("binary {} is not on this host", binary.short());
-        found.await.ok_or_else(|| Unknown::unavailable(why))
+        found.await.ok_or_else(|| DataError::unavailable(why))
     }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_os::system::shell::shell_quote;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::shared_binary::Obstacle;
 
 #[derive(Debug, Clone)]
@@ -40,9 +40,9 @@ pub(crate) enum Cause {
     #[error("this host has no verified copy of that release")]
     NoRelease,
     #[error(transparent)]
-    NotMoved(Unknown),
+    NotMoved(DataError),
     #[error(transparent)]
-    NotReplaced(Unknown),
+    NotReplaced(DataError),
 }
 
 impl Problem {

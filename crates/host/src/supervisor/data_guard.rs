@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_os::storage::json_file;
 use serde::{Deserialize, Serialize};
 
-use super::Settings;
+use super::SupervisorSettings;
 
 #[derive(PartialEq, Eq, Serialize, Deserialize)]
 struct DataLocation {
@@ -32,16 +32,16 @@ impl DataLocation {
     }
 }
 
-fn record_path(settings: &Settings) -> PathBuf {
+fn record_path(settings: &SupervisorSettings) -> PathBuf {
     settings.data_dir.join("data-location.json")
 }
 
-fn recorded(settings: &Settings) -> Option<DataLocation> {
+fn recorded(settings: &SupervisorSettings) -> Option<DataLocation> {
     json_file::read(&record_path(settings)).ok()?
 }
 
 /// Records the location of a running database's data, if it is not recorded yet.
-pub fn record(settings: &Settings) {
+pub fn record(settings: &SupervisorSettings) {
     let current = settings
         .database_dir
         .as_deref()
@@ -56,7 +56,7 @@ pub fn record(settings: &Settings) {
 
 /// Explains why the database must not start, if its data directory has disappeared or is no longer
 /// on its own file system.
-pub fn missing_data(settings: &Settings) -> Option<String> {
+pub fn missing_data(settings: &SupervisorSettings) -> Option<String> {
     let before = recorded(settings)?;
     let directory = settings
         .database_dir
@@ -90,7 +90,7 @@ mod tests {
     fn start_is_held_only_while_recorded_data_is_missing() {
         let root = tempfile::tempdir().unwrap();
         let data = root.path().join("data");
-        let mut settings = Settings::new(root.path().to_owned(), "db".into(), Vec::new());
+        let mut settings = SupervisorSettings::new(root.path().to_owned(), "db".into(), Vec::new());
         settings.database_dir = Some(data.clone());
         assert_eq!(
             missing_data(&settings),

@@ -29,7 +29,7 @@ use super::protocol::{
     ConfigComparison, DesiredState, Outcome, ProcessExit, Reply, Request, Status,
 };
 use super::selection::{self, AllowedBinary};
-use super::settings::Settings;
+use super::settings::SupervisorSettings;
 use super::socket::Command;
 use super::state::SupervisorState;
 use super::state_file::StateFile;
@@ -46,11 +46,11 @@ const COMPARISON_CACHE_TTL: Duration = Duration::from_secs(1);
 const HOLD_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Reloads the supervisor's settings from the host's configuration file. Blocking.
-pub type SettingsLoader = Arc<dyn Fn() -> anyhow::Result<Settings> + Send + Sync>;
+pub type SettingsLoader = Arc<dyn Fn() -> anyhow::Result<SupervisorSettings> + Send + Sync>;
 
 /// The state of the supervisor's event loop.
 pub(crate) struct SupervisorLoop {
-    settings: Settings,
+    settings: SupervisorSettings,
     load_settings: SettingsLoader,
     /// The persistent state, from which the next supervisor resumes.
     state: SupervisorState,
@@ -82,7 +82,7 @@ impl SupervisorLoop {
     /// Resumes from the previous supervisor's state and adopts a running database. Fails if it
     /// cannot determine whether a database is running.
     pub(crate) async fn resume(
-        settings: Settings,
+        settings: SupervisorSettings,
         load_settings: SettingsLoader,
         load_adapter: AdapterLoader,
     ) -> Result<Self, Error> {
@@ -467,7 +467,7 @@ impl SupervisorLoop {
     }
 
     async fn rotate_log(&mut self) {
-        let Settings {
+        let SupervisorSettings {
             log,
             log_size_max,
             logs_kept,

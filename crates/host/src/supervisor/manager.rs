@@ -27,7 +27,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::state::SupervisorState;
-use super::{ConfigComparison, Outcome, Reply, Request, Settings, Status, log, socket};
+use super::{ConfigComparison, Outcome, Reply, Request, Status, SupervisorSettings, log, socket};
 
 /// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
 /// that is fit for a database.
@@ -41,7 +41,7 @@ const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The `ProcessManager` for a database that runs under the built-in supervisor.
 #[derive(Debug)]
 pub struct BuiltinManager {
-    settings: Settings,
+    settings: SupervisorSettings,
     /// The database's TCP port on this host.
     port: u16,
     /// Alternative command lines that start a supervisor, such as `aegis-updates run-database
@@ -235,7 +235,7 @@ impl ProcessManager for BuiltinManager {
 
 impl BuiltinManager {
     /// `settings` must come from the same configuration that the supervisor reads.
-    pub fn new(settings: Settings, port: u16, commands: Vec<Vec<OsString>>) -> Self {
+    pub fn new(settings: SupervisorSettings, port: u16, commands: Vec<Vec<OsString>>) -> Self {
         Self {
             settings,
             port,
@@ -333,7 +333,7 @@ impl BuiltinManager {
     }
 
     async fn load_state(&self) -> Result<SupervisorState, Error> {
-        let settings = Settings {
+        let settings = SupervisorSettings {
             port: Some(self.port),
             ..self.settings.clone()
         };

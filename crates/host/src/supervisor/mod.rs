@@ -30,7 +30,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-pub use settings::Settings;
+pub use settings::SupervisorSettings;
 pub use socket::path as socket_path;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -61,7 +61,7 @@ pub enum Error {
 ///
 /// `load_settings` reloads the configuration for each planned start.
 pub async fn run(
-    settings: Settings,
+    settings: SupervisorSettings,
     load_settings: SettingsLoader,
     load_adapter: AdapterLoader,
 ) -> Result<(), Error> {

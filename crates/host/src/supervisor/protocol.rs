@@ -21,7 +21,7 @@ pub enum Request {
     #[serde(rename = "renew")]
     Reexec,
     /// Stops the database with a single signal. It stays down until a `Start` arrives or
-    /// `Settings::auto_start_after` elapses.
+    /// `SupervisorSettings::auto_start_after` elapses.
     Stop {
         timeout_ms: u64,
     },
@@ -59,7 +59,7 @@ pub struct Reply {
 pub enum Outcome {
     Done,
     /// The database has not exited yet. After a stop timeout it is killed only if
-    /// `Settings::kill_after_stop_timeout` is set.
+    /// `SupervisorSettings::kill_after_stop_timeout` is set.
     StillStopping,
     /// Nothing was started, because the installed binary is not allowed to run.
     NotAllowed {

@@ -9,7 +9,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::automatic_start::{Choice, choose};
 use anyhow::{anyhow, bail};
 
-use super::settings::Settings;
+use super::settings::SupervisorSettings;
 use super::{data_guard, state};
 
 const ACCEPT_ADVICE: &str =
@@ -24,7 +24,7 @@ pub(super) struct AllowedBinary {
 
 /// A start that the daemon has requested uses exactly the `expected` binary. Blocking.
 pub(super) fn select(
-    settings: &Settings,
+    settings: &SupervisorSettings,
     digests: &DigestCache,
     expected: Option<Digest>,
     is_requested: bool,

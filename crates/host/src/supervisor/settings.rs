@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Settings {
+pub struct SupervisorSettings {
     /// The supervisor's own directory, for its control socket, state file and allowlist of
     /// binaries.
     pub data_dir: PathBuf,
@@ -63,15 +63,15 @@ pub struct Settings {
     pub limits: ResourceLimits,
 }
 
-impl fmt::Debug for Settings {
+impl fmt::Debug for SupervisorSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Settings")
+        f.debug_struct("SupervisorSettings")
             .field("install_path", &self.install_path)
             .finish_non_exhaustive()
     }
 }
 
-impl Settings {
+impl SupervisorSettings {
     /// Returns the default settings for a database that is started as `install_path arguments…`.
     pub fn new(data_dir: PathBuf, install_path: PathBuf, arguments: Vec<String>) -> Self {
         Self {

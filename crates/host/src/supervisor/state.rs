@@ -22,7 +22,7 @@ use aegis_updates_model::base::ids::PlanId;
 use serde::{Deserialize, Serialize};
 
 use super::protocol::DesiredState;
-use super::settings::Settings;
+use super::settings::SupervisorSettings;
 
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Enough to recognize processes that the last few databases left running.
@@ -71,7 +71,7 @@ impl SupervisorState {
     ///
     /// After a reboot the recorded processes and the desired state are discarded, so the database
     /// is started. Fails if it cannot determine whether a database is running.
-    pub(crate) fn load(settings: &Settings) -> Result<Self, Error> {
+    pub(crate) fn load(settings: &SupervisorSettings) -> Result<Self, Error> {
         let boot = boot_id()?;
         let stored = match read::<Self>(&Self::path(&settings.data_dir)) {
             Err(error) if !json_file::is_too_new(&error) => {
@@ -200,7 +200,7 @@ pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
 /// It must run the installed binary or a stored one, and either have the configured arguments or listen
 /// on the configured port. Either is enough, because the configuration may have changed since the
 /// process started.
-fn find_unrecorded_database(settings: &Settings) -> io::Result<Option<ProcessIdentity>> {
+fn find_unrecorded_database(settings: &SupervisorSettings) -> io::Result<Option<ProcessIdentity>> {
     let installed = settings.install().executable_paths();
     let stores = [&settings.backups, &settings.artifacts];
     let runs_database_binary = |pid: &u32| {
@@ -247,8 +247,8 @@ mod tests {
 
     use super::*;
 
-    fn settings(directory: &Path) -> Settings {
-        Settings::new(directory.to_owned(), directory.join("database"), Vec::new())
+    fn settings(directory: &Path) -> SupervisorSettings {
+        SupervisorSettings::new(directory.to_owned(), directory.join("database"), Vec::new())
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 pub mod carry;
 pub mod copy;
+pub mod error;
 pub mod fence;
 pub mod fingerprint;
 pub mod layout;
@@ -14,10 +15,10 @@ pub mod status;
 pub mod task;
 pub mod timing;
 pub mod trial;
-pub mod unknown;
 
 pub use self::carry::{Carry, Export, ExportMode, Exported, Imported, MemoryState, SETTINGS};
 pub use self::copy::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained, newest};
+pub use self::error::{DataError, WrongState};
 pub use self::fence::{CLIENT_WAIT, Fence, is_same_hold, is_unbroken};
 pub use self::layout::{Layout, Storage};
 pub use self::other_files::listing::{
@@ -30,5 +31,4 @@ pub use self::start::{Restore, Start};
 pub use self::status::{DataStatus, LossCause, LostData, UnreadableData};
 pub use self::task::DataTask;
 pub use self::trial::{Conversion, Converted, Files, Read, Trial, TrialOutcome};
-pub use self::unknown::{Unknown, WrongState};
 pub use crate::plans::data_policy::OTHER_FILES;

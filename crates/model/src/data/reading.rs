@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 use self::state::EXPIRING_ITEM;
 pub use self::state::{Expiring, ModelState};
 use super::copy::CopyId;
+use super::error::DataError;
 use super::fingerprint::{Content, Fingerprint};
-use super::unknown::Unknown;
 use crate::base::text::format_names;
 
 /// Record counts by the name of a table, collection or similar.
@@ -75,7 +75,7 @@ pub enum Count {
     /// Records that expire or reach the disk late. Only a drop by more than half is a loss.
     Approximate(Items),
     /// The database responded to the request with an error.
-    Refused(Unknown),
+    Refused(DataError),
 }
 
 /// Data of one model that is, or would be, lost.
@@ -97,7 +97,7 @@ pub enum Amount {
         is_unsaved: bool,
     },
     /// The binary fails the requests for this model.
-    NotServed { total: u64, why: Unknown },
+    NotServed { total: u64, why: DataError },
     /// The binary reads nothing from these files.
     Files(Vec<String>),
     /// The binary reads other IDs or values from these tables or collections.
@@ -202,7 +202,7 @@ impl Reading {
     }
 
     /// Returns the models that could not be counted, each with the reason.
-    pub fn refused(&self) -> impl Iterator<Item = (&String, &Unknown)> {
+    pub fn refused(&self) -> impl Iterator<Item = (&String, &DataError)> {
         self.models.iter().filter_map(|(model, count)| match count {
             Count::Refused(why) => Some((model, why)),
             Count::Exact(_) | Count::Approximate(_) => None,
@@ -486,7 +486,7 @@ mod tests {
     #[test]
     fn failing_route_is_a_loss_even_for_an_empty_model() {
         let mut after = Reading::default();
-        let refused = Count::Refused(Unknown::failed("status 503"));
+        let refused = Count::Refused(DataError::failed("status 503"));
         after.models.insert("keys".to_owned(), refused);
         let losses = reading("keys=0").losses(&after);
         assert_eq!(text(losses), ["keys: 0 unreadable (status 503)"]);

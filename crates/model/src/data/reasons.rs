@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::carry::{Export, SETTINGS};
 use super::copy::CopyId;
+use super::error::{DataError, WrongState};
 use super::fence::{CLIENT_WAIT, LAST_RETRY, SHORT_WAIT, longest_wait};
 use super::reading::{Amount, Loss};
 use super::status::LostData;
-use super::unknown::{Unknown, WrongState};
 use crate::base::duration::{Millis, format_duration};
 use crate::base::text::format_names;
 use crate::forecast::UNCOUNTED_POINTS;
@@ -37,14 +37,14 @@ pub enum Objection {
         consent: Consent,
         /// The failed login that keeps the host from exporting the secrets.
         #[serde(default)]
-        login: Option<Unknown>,
+        login: Option<DataError>,
         /// Only the running process holds the records at stake, so its exit ends the refusal.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_only_in_memory: bool,
     },
     /// The host cannot store replicated writes while the database is down.
     #[error("{WRITES_NOT_STORED}: {why}. {consent}")]
-    WouldMissWrites { why: Unknown, consent: Consent },
+    WouldMissWrites { why: DataError, consent: Consent },
     /// The binary failed in a trial. `detail` is worded to follow "the database".
     #[error("in the rehearsal, the database {detail}")]
     DoesNotStart { detail: String },
@@ -59,16 +59,16 @@ pub enum Objection {
     )]
     RefusesLogin,
     #[error("the rehearsal cannot run: {}{}", .0, skip_advice(.0))]
-    NotRehearsed(Unknown),
+    NotRehearsed(DataError),
     /// The conversion of a model was interrupted.
     #[error("cannot convert {model} for the previous binary: {why}")]
-    NotConverted { model: String, why: Unknown },
+    NotConverted { model: String, why: DataError },
     /// A restart must repeat a rollback's conversion, and its trial cannot run. Only the refusal of a
     /// rollback is stored, so older builds never decode this.
     #[error(
         "the data may need converting again, but the rehearsal cannot run: {why}. Correct that and try again, which loses nothing. {consent} --skip-rehearsal"
     )]
-    ConversionNotRehearsed { why: Unknown, consent: Consent },
+    ConversionNotRehearsed { why: DataError, consent: Consent },
     #[error("this host has no copy {0}; `aegis-updates node copies NODE` lists its copies")]
     NoSuchCopy(CopyId),
     /// `--restore-copy` names none of the `restorable` models. There are none if the database cannot
@@ -95,10 +95,10 @@ pub enum Objection {
     Missing(Vec<Loss>),
     /// The restarted database could not be counted.
     #[error("the data is not verified after the restart: {0}")]
-    NotVerified(Unknown),
+    NotVerified(DataError),
     /// The files could not be copied or restored, or the host's records could not be read.
     #[error("{}", describe_failure(.0))]
-    Failed(Unknown),
+    Failed(DataError),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,10 +171,10 @@ pub enum Finding {
     #[error("carried {0} across the restart")]
     Carried(Export),
     #[error("what the restart forgot is not imported yet, and the daemon keeps trying: {0}")]
-    NotImported(Unknown),
+    NotImported(DataError),
     /// The database refused the export of the shield's settings after the drain.
     #[error("{SETTINGS} could not be exported, so the restart may lose them: {0}")]
-    SettingsNotExported(Unknown),
+    SettingsNotExported(DataError),
     /// The kinds of data that a restart loses without needing consent.
     #[error("a restart forgets: {}", join(.0, ", "))]
     Forgotten(Vec<String>),
@@ -183,7 +183,7 @@ pub enum Finding {
     Unclaimed(Vec<String>),
     /// The data directory could not be searched for such files.
     #[error("files that no model claims are not checked, and could not be listed: {0}")]
-    NotSurveyed(Unknown),
+    NotSurveyed(DataError),
     /// The running binary counts these tables or collections, but refuses to list their records.
     #[error(
         "{model}: only counts were compared, because the current binary refuses to list {}",
@@ -203,9 +203,9 @@ pub enum Finding {
     NoSuchModel { model: String },
     /// The live database could not be counted, so trials count its files.
     #[error("counted on copies of the data, because {0}")]
-    CountedInTrials(Unknown),
+    CountedInTrials(DataError),
     #[error("not checked after the restart, because {0}")]
-    NotCompared(Unknown),
+    NotCompared(DataError),
     /// What cannot be counted is not empty (R26).
     #[error("not fully checked: {UNCOUNTED_POINTS}")]
     InMemory,
@@ -214,7 +214,7 @@ pub enum Finding {
     #[error("{}", describe_fewer_records(.0))]
     FewerRecords(Loss),
     #[error("{WRITES_NOT_STORED}: {0}")]
-    WritesNotStored(Unknown),
+    WritesNotStored(DataError),
     #[error("{0}")]
     Lost(LostData),
     /// The files that such an exit leaves are no evidence of what the node should hold (R24).
@@ -270,8 +270,8 @@ impl From<WrongState> for Objection {
     }
 }
 
-impl From<Unknown> for Objection {
-    fn from(why: Unknown) -> Self {
+impl From<DataError> for Objection {
+    fn from(why: DataError) -> Self {
         Self::Failed(why)
     }
 }
@@ -310,7 +310,7 @@ impl fmt::Display for Consent {
     }
 }
 
-fn login_advice(login: &Option<Unknown>) -> String {
+fn login_advice(login: &Option<DataError>) -> String {
     match login {
         Some(why) => {
             format!("{why}. Correct that and try again, which loses nothing. Without a login, ")
@@ -346,7 +346,7 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
     format!("{subject} would lose data ({losses}). {advice}{consent}")
 }
 
-fn skip_advice(why: &Unknown) -> &'static str {
+fn skip_advice(why: &DataError) -> &'static str {
     // Without space for a rehearsal, there is none for the copy either.
     if why.is_disk_full() { "" } else { SKIP_ADVICE }
 }
@@ -359,9 +359,9 @@ fn describe_restorable(restorable: &BTreeSet<String>) -> String {
     format!("--accept-loss names no model that a copy can restore. Choose from: {models}")
 }
 
-fn describe_failure(why: &Unknown) -> String {
+fn describe_failure(why: &DataError) -> String {
     match why {
-        Unknown::Blind { model } => format!(
+        DataError::Blind { model } => format!(
             "{why}, so a restart may lose them. Check `database.data_dir`, make the database save its data, \
              and try again. To proceed anyway, add --accept-loss {model}"
         ),

@@ -12,7 +12,7 @@ use crate::released_text::split_log;
 const ARGUMENTS_KEY: &str = "args";
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
+pub struct LaunchSettings {
     /// The arguments, without the program name.
     pub arguments: Vec<String>,
     pub variables: BTreeMap<String, String>,
@@ -39,7 +39,7 @@ pub struct FileEdit {
     pub differing: BTreeSet<String>,
 }
 
-impl Settings {
+impl LaunchSettings {
     pub fn with(&self, edit: &Edit) -> Self {
         let mut variables = self.variables.clone();
         for (name, value) in &edit.variables {
@@ -57,7 +57,7 @@ impl Settings {
 }
 
 impl Edit {
-    pub fn between(before: &Settings, after: &Settings) -> Self {
+    pub fn between(before: &LaunchSettings, after: &LaunchSettings) -> Self {
         let names = before.variables.keys().chain(after.variables.keys());
         let changed = names.filter(|it| before.variables.get(*it) != after.variables.get(*it));
         Self {
@@ -80,7 +80,7 @@ impl Edit {
     }
 
     /// Describes the edit in words that follow "starts". Returns `None` if it is empty.
-    pub fn describe(&self, before: &Settings) -> Option<String> {
+    pub fn describe(&self, before: &LaunchSettings) -> Option<String> {
         let arguments = self
             .arguments
             .as_ref()
@@ -122,7 +122,11 @@ impl Edit {
 
 impl FileEdit {
     /// Compares two evaluations of a file with the settings that the process manager has `stored`.
-    pub fn find(earlier: &Settings, current: &Settings, stored: &Settings) -> Self {
+    pub fn find(
+        earlier: &LaunchSettings,
+        current: &LaunchSettings,
+        stored: &LaunchSettings,
+    ) -> Self {
         let (all, mut found) = ([earlier, current, stored], Self::default());
         if found.record(ARGUMENTS_KEY, all.map(|it| Some(&it.arguments))) {
             found.edit.arguments = Some(current.arguments.clone());
@@ -184,7 +188,7 @@ impl FileEdit {
     }
 }
 
-impl fmt::Debug for Settings {
+impl fmt::Debug for LaunchSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_set().entries(self.variables.keys()).finish()
     }
@@ -201,9 +205,9 @@ mod tests {
     use super::*;
 
     /// Words with `=` are variables, and the others are arguments.
-    fn settings(line: &str) -> Settings {
+    fn settings(line: &str) -> LaunchSettings {
         let words = || line.split_whitespace();
-        Settings {
+        LaunchSettings {
             arguments: words()
                 .filter(|it| !it.contains('='))
                 .map(str::to_owned)

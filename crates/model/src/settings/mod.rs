@@ -5,5 +5,5 @@
 mod edit;
 mod mask;
 
-pub use self::edit::{Edit, FileEdit, Settings};
+pub use self::edit::{Edit, FileEdit, LaunchSettings};
 pub use self::mask::{describe_argument_change, mask_arguments, mask_values};

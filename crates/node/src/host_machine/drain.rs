@@ -8,7 +8,7 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{IntentResult, Report};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
@@ -93,7 +93,7 @@ pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
 
 /// Reports the failure, because the drain of an unhealthy database continues without its export.
 pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
-    let note = RebootNote::NotExported(Unknown::failed(&failure.detail));
+    let note = RebootNote::NotExported(DataError::failed(&failure.detail));
     report_notes(
         context,
         vec![NodeFinding::notice(&note)],

@@ -7,8 +7,8 @@ use std::path::PathBuf;
 
 use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
 pub use aegis_updates_host_database::adapter::http::{
-    Capacity, Condition, Counter, Endpoint, Listing, MemberPointers, MinFollowers, RestartGuard,
-    Settings as Http,
+    Capacity, Condition, Counter, Endpoint, HttpSettings as Http, Listing, MemberPointers,
+    MinFollowers, RestartGuard,
 };
 pub use aegis_updates_host_managers::StopSignal;
 use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;

@@ -74,7 +74,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
         .map_err(Error::Adapter)?;
     let adapter = match database.adapter {
         database::Adapter::Aegis => {
-            let settings = aegis::Settings {
+            let settings = aegis::AegisSettings {
                 address: database_endpoint(&database.address)?.to_owned(),
                 advertised: database
                     .address_advertised
@@ -287,19 +287,19 @@ pub(super) fn refusals(config: &Config) -> aegis::Refusals {
 }
 
 /// Builds the settings for the built-in supervisor (`run-database`).
-pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Error> {
+pub fn supervisor_settings(config: &Config) -> Result<supervisor::SupervisorSettings, Error> {
     let database = &config.database;
     let dirs = DataDirectory::of(config);
     let mut environment = database.environment.clone();
     if let Some(path) = &database.environment_file {
         environment.extend(read_environment(path)?);
     }
-    let settings = supervisor::Settings::new(
+    let settings = supervisor::SupervisorSettings::new(
         dirs.supervisor,
         database.install_path.clone(),
         database.arguments.clone(),
     );
-    Ok(supervisor::Settings {
+    Ok(supervisor::SupervisorSettings {
         backups: dirs.backups,
         artifacts: dirs.artifacts,
         port: port(config),

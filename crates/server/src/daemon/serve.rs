@@ -376,7 +376,7 @@ async fn start_member(
         state.nodes.values().any(|node| node.member.0 == id)
     });
     let (heartbeat, min, max) = config.raft.timing();
-    let settings = member::Settings {
+    let settings = member::RaftSettings {
         timing: Timing {
             heartbeat_ms: heartbeat.0,
             election_min_ms: min.0,

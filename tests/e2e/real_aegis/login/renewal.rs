@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use aegis_updates_host_database::adapter::RejoinEvidence;
-use aegis_updates_host_database::adapter::aegis::{Aegis, Credentials, Settings};
+use aegis_updates_host_database::adapter::aegis::{Aegis, AegisSettings, Credentials};
 use aegis_updates_host_os::process::proc::find_database;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_testbed::http_client;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
@@ -25,7 +25,7 @@ const RESTART: &str = "restart --allow-downtime --soak 0s --drain-grace 100ms --
 async fn previous_password_is_kept_until_the_new_one_works() {
     let database = Database::start(true).await;
     let file = database.credentials();
-    let settings = Settings {
+    let settings = AegisSettings {
         address: database.port.address(),
         node_id: "n1".to_owned(),
         advertised: None,
@@ -50,7 +50,7 @@ async fn previous_password_is_kept_until_the_new_one_works() {
         assert_eq!(log_in_with(content).await, Ok(()), "{content:?}");
     }
     database.change_password().await;
-    assert_eq!(log_in_with(partial).await, Err(Unknown::LoginRefused));
+    assert_eq!(log_in_with(partial).await, Err(DataError::LoginRefused));
     for content in [&changed, partial] {
         assert_eq!(log_in_with(content).await, Ok(()), "{content:?}");
     }

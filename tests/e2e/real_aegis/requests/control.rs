@@ -10,7 +10,7 @@ use aegis_updates_host_database::adapter::aegis::import_progress::ImportProgress
 use aegis_updates_host_database::adapter::aegis::vault::Secrets;
 use aegis_updates_host_database::adapter::{Adapter, Peer};
 use aegis_updates_model::data::carry::SETTINGS;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use http::Method;
@@ -193,7 +193,7 @@ pub async fn login_is_repeated_and_follows_its_file(node: &mut Node) {
     node.restart().await;
     assert_eq!(
         node.adapter.probe_count().await,
-        Err(Unknown::LoginRequired)
+        Err(DataError::LoginRequired)
     );
     assert_eq!(node.adapter.accepts_replication().await, Some(false));
 
@@ -201,7 +201,10 @@ pub async fn login_is_repeated_and_follows_its_file(node: &mut Node) {
     fs::write(&file, "admin\noutdated\n").unwrap();
     let aegis = connect(&node.address, Credentials::from_file(&file).ok());
     node.adapter = Adapter::Aegis(aegis.with_files(Some(file.clone()), node.path("fence")));
-    assert_eq!(node.adapter.probe_count().await, Err(Unknown::LoginRefused));
+    assert_eq!(
+        node.adapter.probe_count().await,
+        Err(DataError::LoginRefused)
+    );
     fs::write(&file, format!("admin\n{password}\n")).unwrap();
     let before = node.trial(&["users"]).await;
     assert_eq!(

@@ -5,7 +5,7 @@ use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
-use aegis_updates_host_database::adapter::aegis::{Credentials, Settings};
+use aegis_updates_host_database::adapter::aegis::{AegisSettings, Credentials};
 use aegis_updates_host_database::adapter::{Adapter, Aegis, RejoinEvidence};
 use aegis_updates_host_database::copies::DataDir;
 use aegis_updates_http_client::TlsTrust;
@@ -53,7 +53,7 @@ pub fn unix_ms() -> u64 {
 }
 
 pub fn connect(address: &str, credentials: Option<Credentials>) -> Aegis {
-    let settings = Settings {
+    let settings = AegisSettings {
         address: address.to_owned(),
         node_id: "n1".to_owned(),
         advertised: None,

@@ -169,7 +169,7 @@ impl Rig {
             addresses: BTreeMap::new(),
             faults: None,
         };
-        let settings = member::Settings {
+        let settings = member::RaftSettings {
             timing: TIMING,
             snapshots: RaftSnapshotPolicy::default(),
         };

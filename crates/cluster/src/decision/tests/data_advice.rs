@@ -9,8 +9,8 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::{LossCause, LostData};
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::fleet::node::ReportedResult;
 use aegis_updates_model::fleet::observation::{Database, IntentResult};
 use aegis_updates_model::fleet::view::{Liveness, Sample};
@@ -239,7 +239,7 @@ fn rollback_of_the_other_roll_precedes_a_downgrade_and_a_new_roll() {
 
 #[test]
 fn reported_cause_outranks_the_text_of_a_refusal() {
-    let misleading = Unknown::LoginRefused.to_string();
+    let misleading = DataError::LoginRefused.to_string();
     for (needs_login, text, helps) in [(true, "any wording".to_owned(), 2), (false, misleading, 1)]
     {
         let mut fixture = cluster(1, Status::Failed);
@@ -254,7 +254,7 @@ fn reported_cause_outranks_the_text_of_a_refusal() {
 
 #[test]
 fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
-    for why in [Unknown::LoginRefused, Unknown::LoginRequired] {
+    for why in [DataError::LoginRefused, DataError::LoginRequired] {
         let mut fixture = cluster(1, Status::Failed);
         refuse_rollback(&mut fixture, 1, "vault");
         let refusal = Wait::needs_operator("rollback_failed", &name(1), why.to_string());

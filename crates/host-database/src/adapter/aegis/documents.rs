@@ -6,9 +6,9 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
 use aegis_updates_host_os::storage::files::{io_context, io_failure};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::{Content, Fingerprint};
 use aegis_updates_model::data::reading::{Count, Items, Reading};
-use aegis_updates_model::data::unknown::Unknown;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -72,8 +72,8 @@ impl Aegis {
     /// fingerprints.
     pub async fn export_documents(
         &self,
-        create: impl Fn(&str) -> Result<File, Unknown>,
-    ) -> Result<Reading, Unknown> {
+        create: impl Fn(&str) -> Result<File, DataError>,
+    ) -> Result<Reading, DataError> {
         let (mut items, mut content) = (Items::new(), Content::new());
         for (name, count) in self.count_documents().await? {
             let file_name = format!("{name}.json");
@@ -105,7 +105,7 @@ impl Aegis {
     }
 
     /// Fails if the server steadily lists fewer documents than it counts.
-    async fn check_complete(&self, name: &str, listed: u64, count: u64) -> Result<(), Unknown> {
+    async fn check_complete(&self, name: &str, listed: u64, count: u64) -> Result<(), DataError> {
         for _ in 0..CONFIRMATIONS {
             if listed >= count
                 || self.count_documents().await?.get(name) != Some(&count)

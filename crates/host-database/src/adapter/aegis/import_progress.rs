@@ -10,7 +10,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
 use aegis_updates_model::data::carry::Run;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use serde::Deserialize;
 use serde_json::json;
 
@@ -73,7 +73,7 @@ struct AuditEntry {
 impl Aegis {
     /// Returns the secrets whose last change in the audit log is a deletion, or none if the server
     /// refuses its log.
-    pub(super) async fn find_deleted_secrets(&self) -> Result<Vec<String>, Unknown> {
+    pub(super) async fn find_deleted_secrets(&self) -> Result<Vec<String>, DataError> {
         // The newest entry comes first.
         let add = |is_deleted: &mut BTreeMap<String, bool>, entry: AuditEntry| {
             let is_change = entry.success && ["Set", "Delete"].contains(&&*entry.operation);
@@ -88,8 +88,8 @@ impl Aegis {
             // The parser's message could quote a name.
             let changes = json_stream::fold(response, "entries", BTreeMap::new(), add).await;
             changes.map_err(|why| match why.is_interruption() {
-                true => Unknown::failed("the vault's audit log is incomplete"),
-                false => Unknown::NotCountable,
+                true => DataError::failed("the vault's audit log is incomplete"),
+                false => DataError::NotCountable,
             })
         };
         let mut changes = match changes.await {

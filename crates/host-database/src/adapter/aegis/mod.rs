@@ -49,7 +49,7 @@ const BLOCKED_MESSAGE: &str = "HTTP status 403: Aegis's shield blocks this host'
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Settings {
+pub struct AegisSettings {
     /// `host:port` of the database on this host.
     pub address: String,
     /// The database's `--node-id`, by which its peers identify it.
@@ -69,7 +69,7 @@ pub struct Settings {
 /// A client for the local Aegis server and its peers.
 #[derive(Debug)]
 pub struct Aegis {
-    settings: Settings,
+    settings: AegisSettings,
     login: Login,
     ca_file: Option<CaFile>,
     /// While this file exists, the host refuses the server's clients. For a server on an IPv6
@@ -90,13 +90,13 @@ pub struct Aegis {
 }
 
 impl Aegis {
-    pub fn new(settings: Settings, credentials: Option<Credentials>) -> Result<Self, Error> {
+    pub fn new(settings: AegisSettings, credentials: Option<Credentials>) -> Result<Self, Error> {
         Self::with_stored_trust(settings, credentials, None)
     }
 
     /// Like `new`, but also trusts the certificates that `store_trust` has written to `copy`.
     pub fn with_stored_trust(
-        settings: Settings,
+        settings: AegisSettings,
         credentials: Option<Credentials>,
         copy: Option<PathBuf>,
     ) -> Result<Self, Error> {
@@ -301,7 +301,7 @@ impl Aegis {
             .ok_or_else(|| invalid_response("expected a list"))?;
         // Match on the ID or the address, and take the newest row. Without `--node-id`, Aegis gets
         // a new ID at each start, and the old row remains.
-        let Settings {
+        let AegisSettings {
             node_id,
             address,
             advertised,

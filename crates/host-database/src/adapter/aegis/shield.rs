@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -55,7 +55,7 @@ impl Shield {
 }
 
 impl Aegis {
-    pub async fn read_shield(&self) -> Result<Shield, Unknown> {
+    pub async fn read_shield(&self) -> Result<Shield, DataError> {
         let get = |path| self.call(Method::GET, path, None);
         let (blocked, allowed, policy) = (
             get(BLOCKED_PATH).await?,
@@ -74,7 +74,7 @@ impl Aegis {
     }
 
     /// Adds the settings that the server lacks. A block keeps its time of expiry.
-    pub async fn import_shield(&self, shield: Shield, unix_ms: u64) -> Result<(), Unknown> {
+    pub async fn import_shield(&self, shield: Shield, unix_ms: u64) -> Result<(), DataError> {
         let missing = shield.without(&self.read_shield().await?);
         // An allowed address overrides a block, so it goes first.
         for ip in missing.allowed {

@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use axum::body::Bytes;
 use axum::http::Uri;
 use axum::{Json, Router};
@@ -14,7 +14,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::*;
 
 const NOW: u64 = 1_000_000;
-const REFUSED: Result<(), Unknown> = Err(Unknown::LoginRefused);
+const REFUSED: Result<(), DataError> = Err(DataError::LoginRefused);
 
 #[derive(Default)]
 struct Behavior {
@@ -117,7 +117,7 @@ impl Stub {
 
     /// Returns the client of a new daemon or helper process.
     fn client(&self, password: &str) -> Aegis {
-        let settings = Settings {
+        let settings = AegisSettings {
             address: self.address(),
             node_id: "n1".to_owned(),
             advertised: None,
@@ -133,7 +133,7 @@ impl Stub {
     }
 }
 
-async fn log_in(aegis: &Aegis) -> Result<(), Unknown> {
+async fn log_in(aegis: &Aegis) -> Result<(), DataError> {
     aegis.forget_session();
     aegis.vault_status().await.map(drop)
 }
@@ -275,7 +275,7 @@ async fn login_and_requests_wait_after_a_rate_limit() {
 async fn ban_missing_admin_and_sealed_vault_are_recognized() {
     let stub = Stub::start("right").await;
     let aegis = stub.client("right");
-    assert_eq!(aegis.has_secrets().await, Err(Unknown::sealed()));
+    assert_eq!(aegis.has_secrets().await, Err(DataError::sealed()));
     for (message, is_named) in [("set AEGIS_ADMIN_USERNAME", true), ("busy", false)] {
         stub.behavior().interruptions = vec![(503, json!({ "message": message }))];
         let why = aegis.has_secrets().await.unwrap_err().to_string();

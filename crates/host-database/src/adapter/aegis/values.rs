@@ -1,9 +1,9 @@
 //! Fingerprints the records of an Aegis server in a trial. A listing counts only if it has as many
 //! records as the count (R13).
 
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::{Content, Fingerprint};
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use serde_json::Value;
 
 use super::count::listing::Listed;
@@ -30,7 +30,7 @@ impl Aegis {
         items: &Items,
         (data, survey): (&DataDir, &Survey),
         began_unix_ms: u64,
-    ) -> Result<Content, Unknown> {
+    ) -> Result<Content, DataError> {
         if model == SQL.name {
             return self.table_content(items, data, survey).await;
         }
@@ -77,14 +77,14 @@ impl Aegis {
         listing: &Listing,
         name: &str,
         items: &Items,
-    ) -> Result<Content, Unknown> {
+    ) -> Result<Content, DataError> {
         let mut content = Content::new();
         for (item, listed) in self.hash_listed(model, listing, name).await? {
             let mut is_complete = items.get(&item) == Some(&listed.count);
             if model == KEYS.name {
                 // The count may itself come from a listing. Expiry can only lower the later total.
                 is_complete &= match self.total_keys().await {
-                    Err(Unknown::NotCountable) => true,
+                    Err(DataError::NotCountable) => true,
                     total => listed.count + listed.omitted >= total?,
                 };
                 content.extend((listed.omitted > 0).then(|| (NOT_COMPARED.to_owned(), None)));

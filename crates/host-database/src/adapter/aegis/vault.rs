@@ -7,8 +7,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::plans::version::is_below;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use reqwest::Method;
@@ -104,17 +104,17 @@ fn modified_unix_ms(file: &Metadata) -> u64 {
 }
 
 impl Aegis {
-    pub async fn vault_status(&self) -> Result<VaultStatus, Unknown> {
+    pub async fn vault_status(&self) -> Result<VaultStatus, DataError> {
         let status = self.call(Method::GET, "/api/v1/vault/status", None).await?;
         serde_json::from_value(status)
             .map_err(|_| bad_response("the response has no secret_count".to_owned()))
     }
 
     /// Whether the vault holds anything. A vault that has started sealed does not reveal that.
-    pub async fn has_secrets(&self) -> Result<bool, Unknown> {
+    pub async fn has_secrets(&self) -> Result<bool, DataError> {
         let status = self.vault_status().await?;
         match status.secret_count + status.transit_key_count {
-            0 if status.sealed => Err(Unknown::sealed()),
+            0 if status.sealed => Err(DataError::sealed()),
             count => Ok(count > 0),
         }
     }
@@ -137,7 +137,7 @@ impl Aegis {
     }
 
     /// Reads up to `limit` secrets.
-    pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, Unknown> {
+    pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, DataError> {
         // The import will have to log in.
         self.forget_session();
         let mut secrets = Secrets::default();
@@ -175,10 +175,10 @@ impl Aegis {
         secrets: &Secrets,
         seen: &mut ImportProgress,
         is_fenced: impl Fn() -> bool,
-    ) -> Result<Secrets, Unknown> {
+    ) -> Result<Secrets, DataError> {
         let status = self.vault_status().await?;
         if status.sealed {
-            return Err(Unknown::sealed());
+            return Err(DataError::sealed());
         }
         if !is_fenced() {
             for name in self.find_deleted_secrets().await? {
@@ -222,21 +222,21 @@ impl Aegis {
         endpoint: &Endpoint,
         name: &str,
         value: &str,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let body = json!({ "value": value });
         self.call_secret(endpoint, Method::PUT, name, Some(&body))
             .await
             .map(drop)
     }
 
-    pub async fn read_each(&self, names: &[String]) -> Result<Vec<Option<String>>, Unknown> {
+    pub async fn read_each(&self, names: &[String]) -> Result<Vec<Option<String>>, DataError> {
         let endpoint = self.batch_endpoint();
         let reads =
             stream::iter(0..names.len()).map(|index| self.read_secret(&endpoint, &names[index]));
         reads.buffered(CONCURRENT_READS).try_collect().await
     }
 
-    pub async fn list_secrets(&self) -> Result<Vec<String>, Unknown> {
+    pub async fn list_secrets(&self) -> Result<Vec<String>, DataError> {
         let list = self.call(Method::GET, SECRETS_PATH, None).await?;
         Vec::deserialize(&list["keys"])
             .map_err(|_| bad_response("the vault does not list its secrets".to_owned()))
@@ -246,9 +246,9 @@ impl Aegis {
         &self,
         endpoint: &Endpoint,
         name: &str,
-    ) -> Result<Option<String>, Unknown> {
+    ) -> Result<Option<String>, DataError> {
         match self.call_secret(endpoint, Method::GET, name, None).await {
-            Err(Unknown::NotCountable) => Ok(None),
+            Err(DataError::NotCountable) => Ok(None),
             secret => Ok(secret?["value"].as_str().map(str::to_owned)),
         }
     }
@@ -259,7 +259,7 @@ impl Aegis {
         method: Method,
         name: &str,
         body: Option<&Value>,
-    ) -> Result<Value, Unknown> {
+    ) -> Result<Value, DataError> {
         let path = format!("{SECRETS_PATH}/{}", encode_path_segment(name));
         let response = async {
             if method != Method::GET {
@@ -267,12 +267,13 @@ impl Aegis {
             }
             // A secret can exceed the limit for short responses.
             let bytes = self.stream_at(endpoint, &path).await?.bytes().await;
-            let bytes = bytes.map_err(|_| Unknown::failed("the vault's response is incomplete"))?;
+            let bytes =
+                bytes.map_err(|_| DataError::failed("the vault's response is incomplete"))?;
             serde_json::from_slice(&bytes)
                 .map_err(|_| bad_response("the vault's response is not JSON".to_owned()))
         };
         response.await.map_err(|mut why| {
-            if let Unknown::NoResponse { detail } | Unknown::BadResponse { detail } = &mut why {
+            if let DataError::NoResponse { detail } | DataError::BadResponse { detail } = &mut why {
                 *detail = detail.replace(&path, SECRETS_PATH);
             }
             why

@@ -33,12 +33,12 @@ pub(super) use self::condition::is_pointer;
 pub use self::endpoint::Endpoint;
 pub use self::group::MemberPointers;
 pub use self::restart_guard::RestartGuard;
-pub use self::settings::Settings;
+pub use self::settings::HttpSettings;
 pub use self::setup::MinFollowers;
 use super::aegis::Credentials;
 pub use super::inventory::{Counter, Listing};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Count, Reading};
-use aegis_updates_model::data::unknown::Unknown;
 
 use super::reloaded::Read;
 use super::{Error, Flush};
@@ -66,7 +66,7 @@ pub struct Connection {
 
 #[derive(Debug)]
 pub struct Http {
-    settings: Settings,
+    settings: HttpSettings,
     connection: Connection,
     access: Access,
     memory: Mutex<probe::Memory>,
@@ -74,7 +74,7 @@ pub struct Http {
 
 impl Http {
     /// Validates the settings and reads the certificates. Blocking.
-    pub fn new(settings: Settings, connection: Connection) -> Result<Self, Error> {
+    pub fn new(settings: HttpSettings, connection: Connection) -> Result<Self, Error> {
         settings.validate()?;
         Ok(Self {
             access: Access::open(&settings, &connection)?,
@@ -93,7 +93,7 @@ impl Http {
     }
 
     /// Counts the records of each configured data model, such as tables or keys.
-    pub async fn count(&self) -> Result<Reading, Unknown> {
+    pub async fn count(&self) -> Result<Reading, DataError> {
         let mut reading = Reading::default();
         for (model, counter) in self.counters() {
             let get = |url: String| async move {
@@ -103,14 +103,14 @@ impl Http {
                     let detail = error.to_string();
                     match error.into_unknown(self.connection.credentials.is_some()) {
                         // The route was configured, so it should exist.
-                        Unknown::NotCountable if !is_item => Unknown::BadResponse { detail },
+                        DataError::NotCountable if !is_item => DataError::BadResponse { detail },
                         why => why,
                     }
                 })
             };
             let count = match counter.count(model, get).await {
                 Ok(items) => Count::Exact(items),
-                Err(why @ Unknown::BadResponse { .. }) => Count::Refused(why),
+                Err(why @ DataError::BadResponse { .. }) => Count::Refused(why),
                 Err(why) => return Err(why),
             };
             reading.models.insert(model.clone(), count);

@@ -12,11 +12,11 @@ use super::access::Access;
 use super::capacity::Usage;
 use super::condition::is_true;
 use super::output::Output;
-use super::{Endpoint, Http, Settings};
+use super::{Endpoint, Http, HttpSettings};
 use crate::adapter::{Error, HealthSample};
 
 pub(super) struct Responses<'a> {
-    settings: &'a Settings,
+    settings: &'a HttpSettings,
     access: &'a Access,
     results: Vec<(&'a Endpoint, Result<Output, Error>)>,
 }

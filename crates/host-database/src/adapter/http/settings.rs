@@ -12,7 +12,7 @@ use crate::adapter::Error;
 /// The `[database.http]` table: the endpoints that the generic HTTP adapter calls.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct Settings {
+pub struct HttpSettings {
     pub health: Endpoint,
     /// Reports the version. Defaults to `health`.
     pub version: Option<Endpoint>,
@@ -98,7 +98,7 @@ fn default_probe() -> Vec<String> {
     vec!["--help".to_owned()]
 }
 
-impl Settings {
+impl HttpSettings {
     /// Returns every configured endpoint.
     pub fn endpoints_mut(&mut self) -> impl Iterator<Item = &mut Endpoint> {
         let optional = [

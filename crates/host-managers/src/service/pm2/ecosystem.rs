@@ -11,7 +11,7 @@ use std::time::Duration;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::{files, guarded, json_file};
 use aegis_updates_host_os::system::output;
-use aegis_updates_model::settings::Settings;
+use aegis_updates_model::settings::LaunchSettings;
 use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
@@ -53,7 +53,7 @@ pub struct EcosystemFile {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Evaluation {
-    pub settings: Settings,
+    pub settings: LaunchSettings,
     /// The variables of each `env_NAME`, which `pm2 start --env NAME` adds.
     pub profiles: BTreeMap<String, BTreeMap<String, String>>,
     /// Every key except `args` and `env`.

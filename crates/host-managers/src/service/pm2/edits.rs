@@ -5,7 +5,7 @@
 
 use std::path::Path;
 
-use aegis_updates_model::settings::{FileEdit, Settings};
+use aegis_updates_model::settings::{FileEdit, LaunchSettings};
 
 use super::ecosystem::Evaluation;
 use super::program::first_word;
@@ -22,7 +22,7 @@ const PATH_KEYS: [(&str, &str); 4] = [
 pub struct Comparison<'a> {
     pub earlier: &'a Evaluation,
     pub current: &'a Evaluation,
-    pub stored: &'a Settings,
+    pub stored: &'a LaunchSettings,
 }
 
 impl Evaluation {
@@ -31,7 +31,7 @@ impl Evaluation {
     }
 
     /// Returns the settings of `pm2 start --env ENV`. An empty name selects no section.
-    fn settings_in(&self, env: &str) -> Settings {
+    fn settings_in(&self, env: &str) -> LaunchSettings {
         let mut settings = self.settings.clone();
         settings.variables.extend(
             self.profiles
@@ -43,7 +43,7 @@ impl Evaluation {
     }
 
     /// Whether PM2 has the values of `env`, for every variable that some section sets.
-    fn matches(&self, env: &str, stored: &Settings) -> bool {
+    fn matches(&self, env: &str, stored: &LaunchSettings) -> bool {
         let own = self.settings_in(env).variables;
         let mut names = self.profiles.values().flat_map(|it| it.keys());
         names.all(|it| self.computed.contains(it) || own.get(it) == stored.variables.get(it))

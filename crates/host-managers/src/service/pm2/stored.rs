@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_os::installation::install::Install;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::files;
-use aegis_updates_model::settings::{Edit, Settings};
+use aegis_updates_model::settings::{Edit, LaunchSettings};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
@@ -28,7 +28,7 @@ pub struct App {
 #[non_exhaustive]
 pub struct StoredApp {
     pub app: App,
-    pub settings: Settings,
+    pub settings: LaunchSettings,
     /// PM2 starts the database itself, and not a wrapper.
     pub is_direct: bool,
     pub ecosystem: Option<EcosystemFile>,
@@ -161,7 +161,7 @@ impl Pm2 {
     }
 }
 
-fn settings_of(entry: &Value) -> Settings {
+fn settings_of(entry: &Value) -> LaunchSettings {
     let text = |value: &Value| match value {
         Value::String(text) => Some(text.clone()),
         Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
@@ -172,7 +172,7 @@ fn settings_of(entry: &Value) -> Settings {
         .into_iter()
         .filter_map(Value::as_object)
         .flatten();
-    Settings {
+    LaunchSettings {
         arguments: entry["args"]
             .as_array()
             .into_iter()

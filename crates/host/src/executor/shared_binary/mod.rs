@@ -16,7 +16,7 @@ use aegis_updates_host_os::system::boot_clock;
 use aegis_updates_host_release::binary::install::running::install_running_binary;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_model::plans::version::is_below;
 use aegis_updates_node::host_machine::HealthProbe;
@@ -169,7 +169,7 @@ impl Executor {
     }
 
     /// Runs one pass. Returns whether the file has yet to change, and nothing is known to prevent it.
-    pub(super) async fn follow_shared(&self) -> Result<bool, Unknown> {
+    pub(super) async fn follow_shared(&self) -> Result<bool, DataError> {
         let Some(follower) = &self.follower else {
             return Ok(false);
         };
@@ -177,7 +177,7 @@ impl Executor {
             .await
     }
 
-    async fn run_pass(&self, follower: &Follower, state: &mut State) -> Result<bool, Unknown> {
+    async fn run_pass(&self, follower: &Follower, state: &mut State) -> Result<bool, DataError> {
         let latest = self.latest.borrow().clone();
         let Some(node) = latest.ledger.as_ref().map(|ledger| &ledger.node) else {
             return Ok(false);
@@ -269,7 +269,7 @@ impl Executor {
         state: &mut State,
         node: &NodeName,
         latest: &Latest,
-    ) -> Result<Option<Survey>, Unknown> {
+    ) -> Result<Option<Survey>, DataError> {
         let (path, digests) = (follower.path.clone(), self.digests.clone());
         let Ok(file) = run_blocking(move || digests.hash_path(&path)).await else {
             return Ok(None);
@@ -343,14 +343,14 @@ impl Executor {
             && self.needs().await.is_ok_and(|it| !it.starts_shared)
     }
 
-    async fn needs(&self) -> Result<ServiceNeeds, Unknown> {
+    async fn needs(&self) -> Result<ServiceNeeds, DataError> {
         let needs = self.process.service_needs().await;
-        needs.map_err(|error| Unknown::failed(error.to_string()))
+        needs.map_err(|error| DataError::failed(error.to_string()))
     }
 
     /// Copies the running binary to the install path if it was started from the shared file. A
     /// reboot could otherwise start the private copy on data that a newer binary has served.
-    async fn refresh_copy(&self, history: &History) -> Result<Option<Problem>, Unknown> {
+    async fn refresh_copy(&self, history: &History) -> Result<Option<Problem>, DataError> {
         let Ok(files) = self.prepared_binary.clone().try_lock_owned() else {
             return Ok(None);
         };
@@ -439,7 +439,7 @@ async fn load_history(
     path: PathBuf,
     file: Digest,
     version: Option<String>,
-) -> Result<History, Unknown> {
+) -> Result<History, DataError> {
     match run_blocking(move || json_file::read(&path)).await {
         Ok(Some(history)) => return Ok(history),
         // It may record a newer database. Without this report, no daemon changes the file.

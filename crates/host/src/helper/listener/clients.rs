@@ -18,7 +18,7 @@ use aegis_updates_host_os::process::tcp::{self, Socket, StateFlags, Traffic};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
-use super::{OWN_MARK, POLL_INTERVAL, Settings};
+use super::{ListenerSettings, OWN_MARK, POLL_INTERVAL};
 
 /// How long a request may take to finish, and how long the database may then take to abandon it.
 pub const REQUEST_GRACE: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ const PAUSE_MS: u32 = 4;
 const HANDSHAKE_SEGMENTS: u32 = 4;
 
 pub struct Clients<'a> {
-    settings: &'a Settings,
+    settings: &'a ListenerSettings,
     /// The sockets that were reset, or whose request could not be cut.
     inodes: Vec<u64>,
     has_cut_request: bool,
@@ -41,7 +41,7 @@ pub struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    pub const fn of(settings: &'a Settings) -> Self {
+    pub const fn of(settings: &'a ListenerSettings) -> Self {
         Self {
             settings,
             inodes: Vec::new(),
@@ -172,7 +172,7 @@ mod tests {
         let _client = std::net::TcpStream::connect(database).unwrap();
         let settings =
             serde_json::json!({ "database": database, "bind": "127.0.0.1", "peers": [] });
-        let settings: Settings = serde_json::from_value(settings).unwrap();
+        let settings: ListenerSettings = serde_json::from_value(settings).unwrap();
         let sockets = tcp::sockets(StateFlags::ESTABLISHED | StateFlags::SYN_RECV).unwrap();
         let socket = sockets.iter().find(|it| it.local() == database).unwrap();
         assert!(Clients::of(&settings).is_server_busy(socket));

@@ -31,8 +31,8 @@ use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_host_os::storage::files::{Error, io_context};
 use aegis_updates_host_os::storage::{files, json_file};
 use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::Fence;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::fence::{Order, Terms};
 use aegis_updates_node::data::replication::Report;
 
@@ -88,13 +88,13 @@ impl Control {
     }
 
     /// Removes the `release` file, so that the listener stores writes and does not replay them.
-    pub fn hold(&self) -> Result<(), Unknown> {
+    pub fn hold(&self) -> Result<(), DataError> {
         self.renew_lease()?;
         self.set_terms(&Terms::Everyone)?;
         files::remove_durably(&self.directory.join("release")).map_err(failed)
     }
 
-    pub fn set_terms(&self, terms: &Terms) -> Result<(), Unknown> {
+    pub fn set_terms(&self, terms: &Terms) -> Result<(), DataError> {
         self.write_terms("terms", terms).map_err(failed)
     }
 
@@ -155,17 +155,17 @@ impl Control {
     }
 
     /// Allows the listener to start the replay.
-    pub fn release(&self) -> Result<(), Unknown> {
+    pub fn release(&self) -> Result<(), DataError> {
         self.touch("release").map_err(failed)
     }
 
     /// Sets whether the listener stays after the replay, and renews its lease.
-    pub fn set_wanted(&self, is_wanted: bool) -> Result<(), Unknown> {
+    pub fn set_wanted(&self, is_wanted: bool) -> Result<(), DataError> {
         self.renew_lease()?;
         self.set_file("standby", is_wanted).map_err(failed)
     }
 
-    fn renew_lease(&self) -> Result<(), Unknown> {
+    fn renew_lease(&self) -> Result<(), DataError> {
         self.touch("lease").map_err(failed)
     }
 
@@ -324,7 +324,7 @@ impl Control {
         Ok(None)
     }
 
-    pub fn report(&self) -> Result<Report, Unknown> {
+    pub fn report(&self) -> Result<Report, DataError> {
         let report = json_file::read(&self.directory.join("report.json"));
         let mut report: Report = report.map_err(failed)?.unwrap_or_default();
         let refusals = fs::metadata(self.directory.join("lock")).map_or(0, |lock| lock.len());
@@ -345,7 +345,7 @@ impl Control {
         json_file::write(&self.directory.join("report.json"), report)
     }
 
-    pub(crate) fn clear_report(&self) -> Result<(), Unknown> {
+    pub(crate) fn clear_report(&self) -> Result<(), DataError> {
         self.touch("lock").map_err(failed)?;
         self.set(Flag::PAUSED, false).map_err(failed)?;
         self.remove("report.json").map_err(failed)
@@ -385,9 +385,9 @@ impl Control {
     }
 }
 
-/// Converts an error for the daemon. Unlike `Unknown::from`, it does not single out a full disk.
-fn failed(error: Error) -> Unknown {
-    Unknown::failed(files::describe(error))
+/// Converts an error for the daemon. Unlike `DataError::from`, it does not single out a full disk.
+fn failed(error: Error) -> DataError {
+    DataError::failed(files::describe(error))
 }
 
 #[cfg(test)]

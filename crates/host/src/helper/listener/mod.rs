@@ -67,7 +67,7 @@ const STORE_BYTES_MAX: u64 = 256 << 20;
 const OWN_MARK: u32 = 0x61;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Settings {
+pub struct ListenerSettings {
     pub database: SocketAddr,
     /// The address that the database listens on, which may be a wildcard.
     pub bind: IpAddr,
@@ -84,7 +84,7 @@ pub struct Settings {
     pub balancers: BTreeSet<IpAddr>,
 }
 
-impl Settings {
+impl ListenerSettings {
     /// Whether a listener with these settings can stay in place of one with `wanted`. Replacing it
     /// would leave a moment without protection.
     pub fn covers(&self, wanted: &Self) -> bool {
@@ -98,7 +98,7 @@ impl Settings {
 }
 
 struct Listener {
-    settings: Settings,
+    settings: ListenerSettings,
     control: Control,
     lease: Lease,
     upstream: Upstream,
@@ -115,7 +115,7 @@ struct Listener {
 
 /// Runs until every stored write is delivered and the listener is dismissed. An error is also written
 /// to a file for the daemon.
-pub async fn run(settings: Settings, directory: &Path) -> Result<()> {
+pub async fn run(settings: ListenerSettings, directory: &Path) -> Result<()> {
     let control = Control::new(directory);
     let Some(lock) = control.lock().await? else {
         return Ok(());
@@ -131,7 +131,11 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<()> {
 }
 
 /// Installs the rules, serves until the listener is dismissed, and removes the rules.
-async fn listen(settings: Settings, control: &Control, connections: TaskTracker) -> Result<()> {
+async fn listen(
+    settings: ListenerSettings,
+    control: &Control,
+    connections: TaskTracker,
+) -> Result<()> {
     // A listener that was killed may have left these behind.
     control.lower_fence()?;
     control.confirm_terms(&Terms::Everyone)?;

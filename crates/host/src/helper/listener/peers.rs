@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use super::clients::REQUEST_GRACE;
 use super::upstream::{Delivery, NoResponse, QUERY_PATH, REPLICATED_HEADER, own_socket};
 use super::waiting::{self, Connection};
-use super::{Control, Listener, POLL_INTERVAL, RETRY_PAUSE, Settings};
+use super::{Control, Listener, ListenerSettings, POLL_INTERVAL, RETRY_PAUSE};
 
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
@@ -35,7 +35,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_millis(CLIENT_WAIT.0 + 30_00
 const BACKLOG: u32 = 1024;
 
 /// Opens a transparent socket for each address family in which a peer can reach the database.
-pub fn bind(settings: &Settings) -> io::Result<Vec<TcpListener>> {
+pub fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> {
     let is_used = |loopback: &IpAddr| {
         let is_same_family = |address: &IpAddr| address.is_ipv4() == loopback.is_ipv4();
         // The IPv6 wildcard accepts both families.

@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use aegis_updates_host_database::adapter::{FENCE_SOURCE_V6, fence_source};
 use aegis_updates_host_os::system::tools::{run_ip, run_tool, tool_command};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::CLIENT_WAIT;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::fence::Mode;
 use anyhow::{Context, Result, ensure};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -28,7 +28,7 @@ use tokio::net::unix::pipe;
 use tokio::process::{Child, ChildStdin};
 use tokio::time::{Instant, timeout};
 
-use super::{OWN_MARK, Settings};
+use super::{ListenerSettings, OWN_MARK};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How deep in the hierarchy a unit's control group can be admitted.
@@ -50,16 +50,16 @@ pub struct Rules {
 
 struct Table {
     name: String,
-    settings: Settings,
+    settings: ListenerSettings,
     /// The listener's sockets, one per address family.
     targets: Vec<SocketAddr>,
 }
 
 /// Asks the kernel whether it would accept the rules, without installing them. Ports 1 and 2 are
 /// placeholders.
-pub async fn probe() -> Result<(), Unknown> {
+pub async fn probe() -> Result<(), DataError> {
     let address = IpAddr::from(Ipv4Addr::LOCALHOST);
-    let settings = Settings {
+    let settings = ListenerSettings {
         database: (address, 1).into(),
         // A wildcard needs the most kernel modules.
         bind: Ipv4Addr::UNSPECIFIED.into(),
@@ -75,14 +75,17 @@ pub async fn probe() -> Result<(), Unknown> {
 
 /// Adds the exempt IPv6 address. It is deprecated, so that the kernel avoids it as the source of other
 /// connections. It stays until a reboot, because open connections and this host's other nodes use it.
-pub async fn add_ipv6_source() -> Result<(), Unknown> {
+pub async fn add_ipv6_source() -> Result<(), DataError> {
     let arguments = format!("address replace {FENCE_SOURCE_V6}/128 dev lo nodad preferred_lft 0");
     run_ip(&arguments).await
 }
 
 impl Rules {
     /// Creates the table in mode `Off`. Also returns the process whose exit removes it.
-    pub async fn install(settings: &Settings, targets: Vec<SocketAddr>) -> Result<(Self, Child)> {
+    pub async fn install(
+        settings: &ListenerSettings,
+        targets: Vec<SocketAddr>,
+    ) -> Result<(Self, Child)> {
         let spawn = || {
             let (writer, reader) = pipe::pipe()?;
             let writer = writer.into_blocking_fd()?;
@@ -198,7 +201,7 @@ impl Rules {
 }
 
 impl Table {
-    fn new(settings: Settings, targets: Vec<SocketAddr>) -> Self {
+    fn new(settings: ListenerSettings, targets: Vec<SocketAddr>) -> Self {
         let (port, pid) = (settings.database.port(), std::process::id());
         Self {
             name: format!("inet aegis_updates_{port}_{pid}"),
@@ -223,7 +226,7 @@ impl Table {
     }
 
     fn destination(&self) -> String {
-        let Settings { database, bind, .. } = self.settings;
+        let ListenerSettings { database, bind, .. } = self.settings;
         let port = database.port();
         match bind.is_unspecified() {
             true => format!("tcp dport {port} fib daddr type local"),

@@ -17,7 +17,7 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use super::{OWN_MARK, Settings};
+use super::{ListenerSettings, OWN_MARK};
 
 pub(crate) const QUERY_PATH: &str = "/api/v1/query";
 /// Tells the Aegis database not to replicate the statement again.
@@ -58,7 +58,7 @@ pub enum Delivery {
 pub(crate) struct NoResponse(pub Delivery);
 
 impl Upstream {
-    pub(crate) const fn new(settings: &Settings) -> Self {
+    pub(crate) const fn new(settings: &ListenerSettings) -> Self {
         Self {
             database: settings.database,
             is_fenced: AtomicBool::new(settings.refuses_clients),

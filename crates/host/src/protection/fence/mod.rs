@@ -14,8 +14,8 @@ use aegis_updates_host_os::system::address::is_local;
 use aegis_updates_host_os::system::boot_clock;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::shut_out::FenceCause;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::fence::{Review, Terms, review};
 use aegis_updates_node::data::replication::Note;
 use aegis_updates_node::host_machine::HealthProbe;
@@ -64,13 +64,13 @@ impl FenceControl {
     }
 
     /// Implements `DataHost::try_fence`.
-    pub(super) async fn check_source(&self) -> Result<(), Unknown> {
+    pub(super) async fn check_source(&self) -> Result<(), DataError> {
         // A host that cannot install the rules does not need the address.
         if self.site.adapter.can_refuse_clients()
             && let Some(obstacle) = find_obstacle(&self.site.address).await
             && self.site.helper.run::<()>(Job::ProbeListener).await.is_ok()
         {
-            return Err(Unknown::unavailable(obstacle.to_string()));
+            return Err(DataError::unavailable(obstacle.to_string()));
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl FenceControl {
     }
 
     /// Lets clients in if the host has given up and the fence protects nothing. Called every second.
-    pub async fn review(&self, probe: &HealthProbe) -> Result<(), Unknown> {
+    pub async fn review(&self, probe: &HealthProbe) -> Result<(), DataError> {
         if !self.has_given_up() || !self.shuts_clients_out() {
             *self.cause.locked() = None;
             return Ok(());
@@ -176,7 +176,7 @@ impl FenceControl {
 
     /// Fails the connections of a command that runs before the database does, as a closed port would.
     /// That command and the listener would otherwise wait for each other.
-    pub async fn unblock_commands(&self) -> Result<(), Unknown> {
+    pub async fn unblock_commands(&self) -> Result<(), DataError> {
         let control = self.site.control();
         if !control.is_running() {
             return Ok(());
@@ -190,7 +190,7 @@ impl FenceControl {
         let open = run_blocking(|| tcp::sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED));
         let mut sockets = open
             .await
-            .map_err(|why| Unknown::failed(format!("cannot list the sockets: {why}")))?;
+            .map_err(|why| DataError::failed(format!("cannot list the sockets: {why}")))?;
         sockets.retain(|it| Some(it.remote().port()) == port && is_local(it.remote().ip()));
         if sockets.is_empty() {
             return Ok(());
@@ -216,7 +216,7 @@ impl FenceControl {
         });
         match inodes
             .await
-            .map_err(|why| Unknown::failed(format!("cannot list the processes: {why}")))?
+            .map_err(|why| DataError::failed(format!("cannot list the processes: {why}")))?
         {
             inodes if inodes.is_empty() => Ok(()),
             inodes => self.site.helper.run(Job::ResetSockets(inodes)).await,
@@ -224,7 +224,7 @@ impl FenceControl {
     }
 
     /// Removes the rules for a start of `binary` on its own files.
-    pub async fn step_aside(&self, binary: Digest) -> Result<(), Unknown> {
+    pub async fn step_aside(&self, binary: Digest) -> Result<(), DataError> {
         let state = self.state_file.lock().await?;
         let is_ready = state.records.can_start_on_own_files(binary);
         let coverage = state.restart_coverage.as_ref();
@@ -243,7 +243,7 @@ impl FenceControl {
     }
 
     /// Stores the peers' writes again after `step_aside`.
-    pub async fn step_back(&self, has_started: bool) -> Result<(), Unknown> {
+    pub async fn step_back(&self, has_started: bool) -> Result<(), DataError> {
         if self.site.control().terms() != Terms::Nobody {
             return Ok(());
         }
@@ -253,7 +253,7 @@ impl FenceControl {
         state.persist().await
     }
 
-    async fn change_terms(&self, terms: Terms) -> Result<(), Unknown> {
+    async fn change_terms(&self, terms: Terms) -> Result<(), DataError> {
         let control = self.site.control();
         control.set_terms(&terms)?;
         let confirmed = async {
@@ -262,6 +262,6 @@ impl FenceControl {
             }
         };
         let confirmed = timeout(TERMS_TIMEOUT, confirmed).await;
-        confirmed.map_err(|_| Unknown::failed("the write listener has not changed its rules"))
+        confirmed.map_err(|_| DataError::failed("the write listener has not changed its rules"))
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use aegis_updates_host_os::system::boot_clock::BootClock;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::longest_wait;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::replication::{Note, pauses_plan};
 use aegis_updates_node::host_machine::DataOutcome;
 
@@ -39,7 +39,7 @@ fn elapsed_ms((boot, since_ms): (Digest, u64)) -> Option<u64> {
 impl FenceControl {
     /// Starts the listener for a restart that is about to begin, so that the node is out of rotation
     /// for less time. Returns whether clients will wait.
-    pub async fn prepare_listener(&self) -> Result<bool, Unknown> {
+    pub async fn prepare_listener(&self) -> Result<bool, DataError> {
         let mut state = self.state_file.lock().await?;
         if !self.site.adapter.can_refuse_clients() || state.records.is_uncountable() {
             return Ok(false);
@@ -63,7 +63,7 @@ impl FenceControl {
     pub(in crate::protection) async fn hold(
         &self,
         state: &mut StateGuard<'_>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         state.has_stepped_aside = false;
         // An earlier attempt's settings are reused.
         let found = match &state.restart_coverage {
@@ -118,7 +118,7 @@ impl FenceControl {
                 record.observe().await;
                 record.save().await?;
             }
-            Ok::<_, Unknown>(())
+            Ok::<_, DataError>(())
         };
         if let Err(why) = prepare.await {
             tracing::warn!(%why, "cannot store replicated writes during the restart");
@@ -129,7 +129,7 @@ impl FenceControl {
     pub(in crate::protection) async fn replay(
         &self,
         state: &mut StateGuard<'_>,
-    ) -> Result<DataOutcome, Unknown> {
+    ) -> Result<DataOutcome, DataError> {
         let site = &self.site;
         let control = site.control();
         let mut gaps = Vec::new();

@@ -10,8 +10,8 @@ use aegis_updates_host_database::adapter::aegis::vault::{Secrets, TRANSIT_KEYS, 
 use aegis_updates_host_os::storage::files::{self, run_blocking};
 use aegis_updates_host_os::storage::json_file;
 use aegis_updates_model::data::carry::{Carry, Export, ExportMode, Exported};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Amount, Loss};
-use aegis_updates_model::data::unknown::Unknown;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -49,7 +49,7 @@ pub(super) fn paths(helper: &Helper) -> [PathBuf; 2] {
     with_unfinished(helper.directory.join(FILE))
 }
 
-pub(super) async fn remove(paths: [PathBuf; 2]) -> Result<(), Unknown> {
+pub(super) async fn remove(paths: [PathBuf; 2]) -> Result<(), DataError> {
     if paths.iter().all(|it| matches!(it.try_exists(), Ok(false))) {
         return Ok(());
     }
@@ -59,7 +59,7 @@ pub(super) async fn remove(paths: [PathBuf; 2]) -> Result<(), Unknown> {
 /// A damaged file counts as missing, which the import reports as a loss.
 pub(super) async fn read<T: DeserializeOwned + Send + 'static>(
     path: &Path,
-) -> Result<Option<T>, Unknown> {
+) -> Result<Option<T>, DataError> {
     let path = path.to_owned();
     match run_blocking(move || json_file::read(&path)).await {
         Ok(content) => Ok(content),
@@ -73,14 +73,14 @@ pub(super) async fn read<T: DeserializeOwned + Send + 'static>(
 }
 
 impl Carried {
-    pub async fn read(helper: &Helper) -> Result<Self, Unknown> {
+    pub async fn read(helper: &Helper) -> Result<Self, DataError> {
         Ok(read(&helper.directory.join(FILE))
             .await?
             .unwrap_or_default())
     }
 
     /// Deletes the file if there is nothing to carry.
-    pub async fn write(self, helper: &Helper) -> Result<(), Unknown> {
+    pub async fn write(self, helper: &Helper) -> Result<(), DataError> {
         if self.summary().is_empty() {
             return remove(paths(helper)).await;
         }
@@ -102,7 +102,7 @@ impl Carried {
         (secrets, left): (Secrets, Vec<Loss>),
         mode: ExportMode,
         carry: &Carry,
-    ) -> Result<(Self, Exported), Unknown> {
+    ) -> Result<(Self, Exported), DataError> {
         let (shield, settings_refusal) = match aegis.read_shield().await {
             Ok(shield) => (Some(shield), None),
             Err(why) => (None, shield_refusal(why, carry.export().has_settings)?),
@@ -160,7 +160,7 @@ pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) 
     }
 }
 
-pub(super) async fn keep_replaced(helper: &Helper, values: [&Secrets; 2]) -> Result<(), Unknown> {
+pub(super) async fn keep_replaced(helper: &Helper, values: [&Secrets; 2]) -> Result<(), DataError> {
     if values.iter().all(|it| it.0.is_empty()) {
         return Ok(());
     }
@@ -189,10 +189,10 @@ pub(super) fn replaced_problem(helper: &Helper) -> Option<String> {
 
 /// Returns the reason to report for a shield that could not be read, or `None` if the server has no
 /// shield. Fails if the export should be retried.
-fn shield_refusal(why: Unknown, had_settings: bool) -> Result<Option<Unknown>, Unknown> {
+fn shield_refusal(why: DataError, had_settings: bool) -> Result<Option<DataError>, DataError> {
     match why {
-        Unknown::NotCountable => {
-            Ok(had_settings.then(|| Unknown::unavailable("the database has no shield routes")))
+        DataError::NotCountable => {
+            Ok(had_settings.then(|| DataError::unavailable("the database has no shield routes")))
         }
         why if why.is_interruption() => Err(why),
         why => Ok(Some(why)),
@@ -203,12 +203,12 @@ fn shield_refusal(why: Unknown, had_settings: bool) -> Result<Option<Unknown>, U
 pub(super) async fn read_vault(
     aegis: &Aegis,
     mode: ExportMode,
-) -> Result<(Secrets, Vec<Loss>), Unknown> {
+) -> Result<(Secrets, Vec<Loss>), DataError> {
     let status = aegis.vault_status().await?;
     let total = status.secret_count + status.transit_key_count;
     let secrets = match mode {
         _ if status.secret_count == 0 => Ok(Secrets::default()),
-        _ if status.sealed => Err(Unknown::sealed()),
+        _ if status.sealed => Err(DataError::sealed()),
         ExportMode::Probe => aegis.read_secrets(1).await,
         ExportMode::Replace | ExportMode::Merge => {
             tracing::info!("exporting what a restart forgets");
@@ -239,10 +239,10 @@ mod tests {
     #[test]
     fn refused_shield_is_reported_and_interrupted_export_is_retried() {
         let detail = "status 500".to_owned();
-        for why in [Unknown::LoginRefused, Unknown::BadResponse { detail }] {
+        for why in [DataError::LoginRefused, DataError::BadResponse { detail }] {
             assert_eq!(shield_refusal(why.clone(), false), Ok(Some(why)));
         }
-        let why = Unknown::failed("connection reset");
+        let why = DataError::failed("connection reset");
         assert_eq!(shield_refusal(why.clone(), false), Err(why));
     }
 
@@ -271,7 +271,7 @@ mod tests {
     #[test]
     fn missing_shield_is_reported_only_if_it_had_settings() {
         for had_settings in [false, true] {
-            let refusal = shield_refusal(Unknown::NotCountable, had_settings).unwrap();
+            let refusal = shield_refusal(DataError::NotCountable, had_settings).unwrap();
             assert_eq!(refusal.is_some(), had_settings);
         }
     }

@@ -34,7 +34,7 @@ use aegis_updates_host_os::system::wall_clock::unix_ms;
 use aegis_updates_model::data::carry::{
     AWAITS_UNSEALING, Export, ExportMode, Exported, MemoryState, Run,
 };
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 
 pub(super) use self::carried::Carried;
 use self::carried::{keep_replaced, paths, probe, read_vault, replaced_problem};
@@ -56,7 +56,7 @@ pub struct Secrets {
     /// Set if the secrets may also be written when systemd stops the database.
     stop_unit: Option<StopUnit>,
     /// Why the last import failed, unless it was only interrupted.
-    last_refusal: Mutex<Option<Unknown>>,
+    last_refusal: Mutex<Option<DataError>>,
 }
 
 impl Secrets {
@@ -82,9 +82,9 @@ impl Secrets {
         &self,
         state: &StateGuard<'_>,
         mode: ExportMode,
-    ) -> Result<Exported, Unknown> {
+    ) -> Result<Exported, DataError> {
         if !self.site.carries_secrets {
-            return Err(Unknown::unavailable("`database.carry_secrets` is off"));
+            return Err(DataError::unavailable("`database.carry_secrets` is off"));
         }
         let aegis = self.site.adapter.as_aegis()?;
         let helper = &self.site.helper;
@@ -102,7 +102,7 @@ impl Secrets {
         let (carried, exported) = earlier.renew(aegis, vault, mode, carry).await?;
         // Its successor would have responded with nothing.
         if !state.running().is_some_and(ProcessIdentity::is_running) {
-            return Err(Unknown::failed("the database exited during the export"));
+            return Err(DataError::failed("the database exited during the export"));
         }
         carried.write(helper).await?;
         stop_export::discard(helper).await?;
@@ -114,7 +114,7 @@ impl Secrets {
         &self,
         state: &StateGuard<'_>,
         mut parts: Export,
-    ) -> Result<Export, Unknown> {
+    ) -> Result<Export, DataError> {
         tracing::info!("importing what a restart forgot");
         let aegis = self.site.adapter.as_aegis()?;
         let carried = Carried::read(&self.site.helper).await?;
@@ -134,7 +134,7 @@ impl Secrets {
             // The leader must learn of a sealed vault before it takes the next node.
             self.record_import_result(&imported);
             // A node may return to rotation with a sealed vault, and needs its shield by then.
-            if imported != Err(Unknown::sealed()) || state.records.restart().is_none() {
+            if imported != Err(DataError::sealed()) || state.records.restart().is_none() {
                 imported.clone()?;
             }
             parts.secrets = carried.secrets.0.len() as u64;
@@ -165,7 +165,7 @@ impl Secrets {
         })
     }
 
-    pub(super) async fn delete_export(&self) -> Result<(), Unknown> {
+    pub(super) async fn delete_export(&self) -> Result<(), DataError> {
         let progress = self.site.helper.directory.join(PROGRESS_FILE);
         if progress.exists() {
             run_blocking(move || files::remove_durably(&progress)).await?;
@@ -177,12 +177,12 @@ impl Secrets {
     pub(super) async fn adopt_stop_export(
         &self,
         state: &mut StateGuard<'_>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let adopted = stop_export::adopt(&self.site.helper, state).await;
         adopted.inspect_err(|why| *self.last_refusal.locked() = Some(why.clone()))
     }
 
-    fn record_import_result(&self, result: &Result<(), Unknown>) {
+    fn record_import_result(&self, result: &Result<(), DataError>) {
         let refusal = result.as_ref().err().filter(|why| !why.is_interruption());
         *self.last_refusal.locked() = refusal.cloned();
     }
@@ -190,7 +190,7 @@ impl Secrets {
     /// Describes the exported secrets that the database lacks.
     pub fn import_problem(&self) -> Option<String> {
         match self.import_refusal() {
-            Some(why) if why == Unknown::sealed() => Some(AWAITS_UNSEALING.to_owned()),
+            Some(why) if why == DataError::sealed() => Some(AWAITS_UNSEALING.to_owned()),
             Some(why) => Some(format!(
                 "the secrets from before a restart cannot be imported: {why}"
             )),
@@ -211,11 +211,11 @@ impl Secrets {
     }
 
     pub fn awaits_unsealing(&self) -> bool {
-        self.import_refusal() == Some(Unknown::sealed())
+        self.import_refusal() == Some(DataError::sealed())
     }
 
     /// Returns why the database has refused an import that is still due.
-    fn import_refusal(&self) -> Option<Unknown> {
+    fn import_refusal(&self) -> Option<DataError> {
         let why = self.last_refusal.locked().clone()?;
         let state = self.state_file.published()?;
         let carry = state.records.carry_between_restarts()?;
@@ -228,7 +228,7 @@ impl Secrets {
         if !self.site.adapter.health().await.healthy {
             return false;
         }
-        let was_sealed = *self.last_refusal.locked() == Some(Unknown::sealed());
+        let was_sealed = *self.last_refusal.locked() == Some(DataError::sealed());
         match self.site.adapter.as_aegis() {
             Ok(aegis) if was_sealed => !aegis.vault_status().await.is_ok_and(|it| it.sealed),
             _ => true,

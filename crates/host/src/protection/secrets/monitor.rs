@@ -6,8 +6,8 @@ use std::time::Duration;
 use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
 use aegis_updates_host_os::process::identity::ProcessIdentity;
 use aegis_updates_model::data::carry::Carry;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::carry_step::{CarryFacts, CarryStep, PlanActivity, next_carry_step};
 use aegis_updates_node::data::procedure;
 use tokio::time::Instant;
@@ -51,7 +51,7 @@ impl<'a> SecretsMonitor<'a> {
     }
 
     /// Runs one pass. Returns what a restart outside a plan has lost, until `confirm_reported`.
-    pub async fn run_pass(&mut self) -> Result<Vec<LostData>, Unknown> {
+    pub async fn run_pass(&mut self) -> Result<Vec<LostData>, DataError> {
         let site = &self.protector.site;
         let state = self.protector.state_file.published();
         let Some(state) = state.filter(|_| site.adapter.as_aegis().is_ok()) else {
@@ -83,7 +83,7 @@ impl<'a> SecretsMonitor<'a> {
     }
 
     /// Forgets the losses that have reached the ledger.
-    pub async fn confirm_reported(&self) -> Result<(), Unknown> {
+    pub async fn confirm_reported(&self) -> Result<(), DataError> {
         procedure::confirm_crash_reported(&mut Session::begin(self.protector).await?).await
     }
 
@@ -108,7 +108,7 @@ impl<'a> SecretsMonitor<'a> {
         PlanActivity::of(applied.is_plan_active, applied.intent.as_ref())
     }
 
-    async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, Unknown> {
+    async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, DataError> {
         let helper = &self.protector.site.helper;
         let plan = self.plan_activity();
         // A crash before the first secret is recorded can go unreported.
@@ -142,7 +142,7 @@ impl<'a> SecretsMonitor<'a> {
     }
 
     /// Runs `procedure::catch_up`, unless a step of a plan is running.
-    async fn catch_up(&mut self) -> Result<Vec<LostData>, Unknown> {
+    async fn catch_up(&mut self) -> Result<Vec<LostData>, DataError> {
         let Some(mut session) = Session::try_begin(self.protector).await? else {
             return Ok(Vec::new());
         };
@@ -170,7 +170,7 @@ impl<'a> SecretsMonitor<'a> {
         }
     }
 
-    async fn renew_export(&self) -> Result<(), Unknown> {
+    async fn renew_export(&self) -> Result<(), DataError> {
         match Session::try_begin(self.protector).await? {
             Some(mut session) => Box::pin(procedure::export_for_reboot(&mut session))
                 .await
@@ -180,7 +180,7 @@ impl<'a> SecretsMonitor<'a> {
     }
 
     /// Keeps the stop unit armed, and records at intervals what an exit of the holder would lose.
-    async fn watch(&mut self, state: &State) -> Result<(), Unknown> {
+    async fn watch(&mut self, state: &State) -> Result<(), DataError> {
         self.arm_stop_unit(self.holder.process).await;
         let Protector {
             site, state_file, ..
@@ -212,7 +212,7 @@ impl HolderWatch {
 }
 
 /// Stores whether the running version and its settings keep the secrets in the database's files.
-async fn record_keeps_secrets(session: &mut Session<'_>) -> Result<(), Unknown> {
+async fn record_keeps_secrets(session: &mut Session<'_>) -> Result<(), DataError> {
     let aegis = session.site.adapter.as_aegis()?;
     let Some(launch) = session.state.last_launch() else {
         return Ok(());

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::storage::json_file;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
 
 use super::carried;
@@ -38,7 +38,7 @@ fn path(helper: &Helper) -> PathBuf {
     helper.directory.join(FILE)
 }
 
-async fn update(helper: &Helper, change: impl FnOnce(&mut Names)) -> Result<(), Unknown> {
+async fn update(helper: &Helper, change: impl FnOnce(&mut Names)) -> Result<(), DataError> {
     let path = path(helper);
     let before: Names = carried::read(&path).await?.unwrap_or_default();
     let mut after = before.clone();
@@ -62,7 +62,7 @@ pub async fn describe_lost(helper: &Helper) -> Option<String> {
 }
 
 /// Records the names that the vault lists, unless secrets may not be written to this host's disk.
-pub(super) async fn record_held(site: &Site) -> Result<(), Unknown> {
+pub(super) async fn record_held(site: &Site) -> Result<(), DataError> {
     if !site.carries_secrets {
         return Ok(());
     }

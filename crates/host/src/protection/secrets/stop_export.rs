@@ -18,7 +18,7 @@ use aegis_updates_host_os::process::proc;
 use aegis_updates_host_os::storage::files::{io_context, run_blocking};
 use aegis_updates_host_os::storage::json_file;
 use aegis_updates_model::data::carry::{Activity, Carry, ExportMode, MemoryState};
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -54,7 +54,7 @@ pub(super) fn path(helper: &Helper) -> PathBuf {
 }
 
 /// Keeps the export and its adoption apart.
-async fn lock(helper: &Helper) -> Result<File, Unknown> {
+async fn lock(helper: &Helper) -> Result<File, DataError> {
     let path = helper.directory.join(LOCK_FILE);
     let locked = run_blocking(move || {
         let file = File::create(&path).and_then(|file| file.lock().map(|()| file));
@@ -78,14 +78,14 @@ pub async fn find_obstacle(aegis: &Aegis) -> Option<String> {
             left.first()?
         )),
         // The database has no vault.
-        Err(Unknown::NotCountable) => None,
+        Err(DataError::NotCountable) => None,
         Err(why) => Some(format!("the secrets, which cannot be exported: {why}")),
     }
 }
 
 /// Does nothing unless the database runs, and systemd is about to stop it. After a failure, the
 /// daemon reports the loss as it does after a crash. Blocks briefly.
-pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), Unknown> {
+pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), DataError> {
     let process = proc::find_database(install, port).and_then(ProcessIdentity::from_pid);
     let Some((process, launch)) = process.and_then(|it| Some((it, Launch::from_pid(it.pid)?)))
     else {
@@ -122,7 +122,7 @@ async fn export(
     process: ProcessIdentity,
     launch: &Launch,
     earlier: Option<&Secrets>,
-) -> Result<Secrets, Unknown> {
+) -> Result<Secrets, DataError> {
     let Catalog {
         adapter,
         data_dir,
@@ -143,7 +143,7 @@ async fn export(
     };
     let directory = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory)
         .map(|it| it.path);
-    let has_exited = || Unknown::failed("the database exited during the export");
+    let has_exited = || DataError::failed("the database exited during the export");
     let run = Some(run_of(process).ok_or_else(has_exited)?);
     let memory = directory.as_deref().and_then(|it| memory_in(it, run).ok());
     // Without the vault's time, the daemon reports that the export may be incomplete.
@@ -173,24 +173,24 @@ async fn export(
     Ok(secrets)
 }
 
-pub(super) async fn discard(helper: &Helper) -> Result<(), Unknown> {
+pub(super) async fn discard(helper: &Helper) -> Result<(), DataError> {
     carried::remove(carried::with_unfinished(path(helper))).await
 }
 
 /// Returns the process of an export that the daemon has not adopted, if that process still runs.
-async fn exported_process(helper: &Helper) -> Result<Option<ProcessIdentity>, Unknown> {
+async fn exported_process(helper: &Helper) -> Result<Option<ProcessIdentity>, DataError> {
     let stopped = carried::read::<Stopped>(&path(helper)).await?;
     Ok(stopped.and_then(|it| running_holder(&it.carry)))
 }
 
 /// Whether the exported process has yet to exit.
-pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, Unknown> {
+pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, DataError> {
     Ok(path(helper).exists() && exported_process(helper).await?.is_some())
 }
 
 /// Deletes the export if its stop was cancelled or has spared the process. It could otherwise revive
 /// a secret much later.
-pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), Unknown> {
+pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), DataError> {
     let Ok(written) = path(helper).metadata().and_then(|it| it.modified()) else {
         return Ok(());
     };
@@ -206,7 +206,7 @@ pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), Unknown> {
 }
 
 /// Makes the export of a process that has exited the daemon's own. Safe to repeat.
-pub(super) async fn adopt(helper: &Helper, state: &mut StateGuard<'_>) -> Result<(), Unknown> {
+pub(super) async fn adopt(helper: &Helper, state: &mut StateGuard<'_>) -> Result<(), DataError> {
     let files = carried::with_unfinished(path(helper));
     if !files.iter().any(|it| it.exists()) {
         return Ok(());

@@ -8,8 +8,8 @@ use aegis_updates_host_database::adapter::Adapter;
 use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Reading;
-use aegis_updates_model::data::unknown::Unknown;
 use tokio::time::Instant;
 
 use super::names;
@@ -70,7 +70,7 @@ impl VolatileWatch {
         site: &Site,
         state_file: &StateFile,
         state: &State,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let began = Instant::now();
         let carry = state.records.carry();
         let Some((launch, holder)) = state.last_launch().zip(carry.holder()) else {

@@ -9,7 +9,7 @@ use aegis_updates_host_managers::service::pm2::{Recreation, StoredApp};
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::storage::json_file;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::settings::{Edit, FileEdit};
 
 use super::StartSettings;
@@ -33,7 +33,7 @@ pub(super) async fn find_edit(
     };
     let job = Job::EvaluateEcosystem(app.clone(), path.clone(), stored.settings.variables.clone());
     let current: Result<Evaluation, EvaluationError> = helper.run(job).await.map_err(failed)?;
-    let current = current.map_err(|why| failed(Unknown::unavailable(why.to_string())))?;
+    let current = current.map_err(|why| failed(DataError::unavailable(why.to_string())))?;
     let recorded = file.clone().recorded_in(&helper.directory);
     let baseline = run_blocking(move || recorded.baseline()).await;
     let baseline = baseline.map_err(Note::UnreadableBaseline)?;
@@ -79,7 +79,10 @@ pub(super) async fn find_edit(
     Ok((source, found.edit, notes.into_iter().flatten().collect()))
 }
 
-pub(super) async fn set_baseline(helper: &Helper, evaluation: &Evaluation) -> Result<(), Unknown> {
+pub(super) async fn set_baseline(
+    helper: &Helper,
+    evaluation: &Evaluation,
+) -> Result<(), DataError> {
     let (path, evaluation) = (helper.directory.join(BASELINE_FILE), evaluation.clone());
     Ok(run_blocking(move || json_file::write(&path, &evaluation)).await?)
 }

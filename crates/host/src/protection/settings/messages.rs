@@ -8,7 +8,7 @@ use aegis_updates_host_managers::service::pm2::Recreation;
 use aegis_updates_host_managers::{self as managers, Hidden};
 use aegis_updates_host_os::storage::files;
 use aegis_updates_host_os::system::shell::shell_quote;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::host_machine::{Failure, FailureKind};
 
 use super::next::{NextStart, Source};
@@ -33,7 +33,7 @@ pub(crate) enum Note {
         "the ecosystem file {} cannot be evaluated, so no edit of it is applied: {why}. Correct that, or remove \
          `database.ecosystem_file`", .path.display()
     )]
-    NotEvaluated { path: PathBuf, why: Unknown },
+    NotEvaluated { path: PathBuf, why: DataError },
     /// Omits the parser's message, which can quote the value of a variable.
     #[error(
         "edits of the ecosystem file cannot be detected, so none is applied: {0}. Delete that file, revert \
@@ -60,7 +60,7 @@ pub(crate) enum Note {
         advice: &'static str,
     },
     #[error("the old binary could not be tried with the new settings: {0}")]
-    OldBinaryNotTried(Unknown),
+    OldBinaryNotTried(DataError),
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -87,9 +87,9 @@ pub(crate) enum Refusal {
     #[error("cannot read the settings of the next start: {0}")]
     Manager(#[from] managers::Error),
     #[error("cannot save the new settings: {0}")]
-    NotSaved(Unknown),
+    NotSaved(DataError),
     #[error("cannot check the settings of the next start: {0}")]
-    Unknown(#[from] Unknown),
+    Unknown(#[from] DataError),
 }
 
 impl Note {

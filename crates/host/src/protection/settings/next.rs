@@ -9,7 +9,7 @@ use aegis_updates_host_managers::service::pm2::{App, StoredApp};
 use aegis_updates_host_managers::{Declared, Error, Hidden, ProcessManager, UnitStart};
 use aegis_updates_host_os::installation::install::resolve;
 use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_model::settings::{Edit, Settings, mask_values};
+use aegis_updates_model::settings::{Edit, LaunchSettings, mask_values};
 use serde::{Deserialize, Serialize};
 
 use super::ecosystem;
@@ -26,7 +26,7 @@ pub(crate) struct NextStart {
     /// What the rehearsal uses. These are the running settings if the next ones are hidden.
     pub launch: Launch,
     /// The settings to which `edit` applies.
-    pub before: Settings,
+    pub before: LaunchSettings,
     pub edit: Edit,
     /// Describes the change in words that follow "starts". `None` if nothing changes.
     pub description: Option<String>,

@@ -2,7 +2,7 @@
 
 use aegis_updates_host_managers::ServiceChange;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::settings::Edit;
 use aegis_updates_node::edit_phase::{Direction, EditPhase, Moment};
 use aegis_updates_node::host_machine::{Failure, Work};
@@ -39,7 +39,7 @@ impl StartSettings {
         work: Option<&Work>,
         binary: Digest,
         moment: Moment,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let mut state = self.state_file.lock().await?;
         let Some(staged) = state.settings.as_mut().filter(|it| it.has_change()) else {
             return Ok(());

@@ -4,11 +4,11 @@ use aegis_updates_host_database::adapter::aegis::command_line::with_data_dir;
 use aegis_updates_host_os::process::launch::Launch;
 use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::layout::Storage;
 use aegis_updates_model::data::reasons::{Action, Objection};
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::host::DataHost as _;
 use aegis_updates_node::edit_phase::{Direction, EditPhase};
 use aegis_updates_node::host_machine::Failure;
@@ -30,12 +30,12 @@ impl Session<'_> {
         task: &DataTask,
         files: &Files,
         binary: Digest,
-    ) -> Result<Launch, Unknown> {
+    ) -> Result<Launch, DataError> {
         let read = self.site.configured_launch.clone();
         let configured = run_blocking(move || read()).await;
         let last = self.state.last_launch().or(configured.as_ref());
         let last = last.ok_or_else(|| {
-            Unknown::unavailable("this host has never seen how the database is started")
+            DataError::unavailable("this host has never seen how the database is started")
         })?;
         let recorded = self.state.launch_of(binary);
         let own = recorded.filter(|it| self.is_isolated(it)).unwrap_or(last);
@@ -50,7 +50,7 @@ impl Session<'_> {
             None => last.clone(),
         };
         if !self.is_isolated(&launch) {
-            return Err(Unknown::failed(
+            return Err(DataError::failed(
                 "the settings of the next start name another --data-dir; revert that edit",
             ));
         }
@@ -95,7 +95,7 @@ impl Session<'_> {
     /// Adds the edit to a refusal that it may have caused.
     pub(in crate::protection) fn explain(&self, task: &DataTask, objection: Objection) -> Failure {
         let is_from_trial = match &objection {
-            Objection::DoesNotStart { .. } | Objection::Failed(Unknown::Blind { .. }) => true,
+            Objection::DoesNotStart { .. } | Objection::Failed(DataError::Blind { .. }) => true,
             Objection::WouldLose { action, .. } => {
                 matches!(action, Action::Restart | Action::BadRelease)
             }
@@ -144,7 +144,7 @@ impl Session<'_> {
         task: &DataTask,
         binary: Digest,
         launch: &Launch,
-    ) -> Result<Option<String>, Unknown> {
+    ) -> Result<Option<String>, DataError> {
         let release = self.find_release(binary).await?;
         let (location, launch) = match self.state.location() {
             Some(location) if self.is_isolated(launch) => (location, launch.clone()),

@@ -17,8 +17,8 @@ use aegis_updates_host_os::storage::files::run_blocking;
 use aegis_updates_host_os::system::boot_clock;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::outage::Outage;
 use aegis_updates_node::data::replication::{Note, Receivers, Report, Sample};
 use aegis_updates_node::host_machine::HealthProbe;
@@ -26,7 +26,7 @@ use aegis_updates_node::host_machine::HealthProbe;
 use super::Standby;
 use super::record::RecordGuard;
 use super::sources::is_unreplicated;
-use crate::helper::listener::Settings;
+use crate::helper::listener::ListenerSettings;
 
 const NOTES_MAX: usize = 16;
 
@@ -38,7 +38,7 @@ impl Standby {
     }
 
     /// Notes that this daemon did not run for a while during a plan. A listener reports its own pause.
-    pub async fn note_pause(&self) -> Result<(), Unknown> {
+    pub async fn note_pause(&self) -> Result<(), DataError> {
         let is_listening = self.site.control().is_running();
         let mut record = self.lock_record().await?;
         if record.listener_with_peers().is_some() && !is_listening {
@@ -48,7 +48,7 @@ impl Standby {
     }
 
     /// Notes that the release rejects statements, which a peer does not send again later.
-    pub async fn note_failing_statements(&self) -> Result<(), Unknown> {
+    pub async fn note_failing_statements(&self) -> Result<(), DataError> {
         let mut record = self.lock_record().await?;
         if record.listener_with_peers().is_some() {
             record
@@ -59,7 +59,7 @@ impl Standby {
     }
 
     /// Forgets the losses that have reached the ledger.
-    pub async fn confirm_losses_reported(&self, losses: &[LostData]) -> Result<(), Unknown> {
+    pub async fn confirm_losses_reported(&self, losses: &[LostData]) -> Result<(), DataError> {
         let mut record = self.lock_record().await?;
         record.unreported.retain(|loss| !losses.contains(loss));
         record.outage = None;
@@ -69,7 +69,7 @@ impl Standby {
 
 impl RecordGuard<'_> {
     /// Returns the listener's settings, if the node is watched and peers replicate to it.
-    fn listener_with_peers(&self) -> Option<&Settings> {
+    fn listener_with_peers(&self) -> Option<&ListenerSettings> {
         let listener = &self.coverage.as_ref()?.listener;
         (!listener.peers.is_empty()).then_some(listener)
     }
@@ -145,7 +145,7 @@ impl RecordGuard<'_> {
 
     /// Moves the report of a finished replay into the record. If the report cannot be cleared yet, the
     /// next call adds only what is new.
-    pub async fn collect_report(&mut self) -> Result<(), Unknown> {
+    pub async fn collect_report(&mut self) -> Result<(), DataError> {
         let control = self.site.control();
         let report = control.report()?;
         let collected = std::mem::replace(&mut self.cache.collected, report.clone());
@@ -166,7 +166,7 @@ impl RecordGuard<'_> {
         Ok(())
     }
 
-    pub(super) fn clear_report(&mut self) -> Result<(), Unknown> {
+    pub(super) fn clear_report(&mut self) -> Result<(), DataError> {
         self.site.control().clear_report()?;
         self.cache.collected = Report::default();
         Ok(())

@@ -43,8 +43,8 @@ use std::time::Duration;
 
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::replication::ActivePlan;
 use aegis_updates_node::data::row_gaps::RowGaps;
 use futures_util::future::join_all;
@@ -59,7 +59,7 @@ use super::site::Site;
 use super::state::{Coverage, State};
 use super::state_file::{StateFile, StateGuard};
 use crate::helper::Job;
-use crate::helper::listener::{Control, Settings};
+use crate::helper::listener::{Control, ListenerSettings};
 
 /// How long a follower may need to apply the end of a plan, after the command has returned.
 const REPLICA_LAG: Duration = Duration::from_millis(500);
@@ -118,7 +118,7 @@ enum Dismissal {
 }
 
 /// Tells any listener to exit. Fails if it still runs after `timeout` with nothing to deliver.
-async fn dismiss(control: &Control, timeout: Duration) -> Result<Dismissal, Unknown> {
+async fn dismiss(control: &Control, timeout: Duration) -> Result<Dismissal, DataError> {
     control.set_wanted(false)?;
     let deadline = Instant::now() + timeout;
     while !control.is_stopped() {
@@ -126,7 +126,7 @@ async fn dismiss(control: &Control, timeout: Duration) -> Result<Dismissal, Unkn
             return Ok(Dismissal::Replaying);
         }
         if Instant::now() >= deadline {
-            return Err(Unknown::failed("the old write listener did not exit"));
+            return Err(DataError::failed("the old write listener did not exit"));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -165,7 +165,7 @@ impl Standby {
         &self,
         state: &mut StateGuard<'_>,
         measurement: Measurement,
-    ) -> Result<Option<Settings>, Unknown> {
+    ) -> Result<Option<ListenerSettings>, DataError> {
         let site = &self.site;
         if !site.adapter.can_refuse_clients() {
             return Ok(None);
@@ -180,7 +180,7 @@ impl Standby {
         settings.peers = resolved.iter().flatten().map(SocketAddr::ip).collect();
         let has_peers = !settings.peers.is_empty();
         if !has_peers && !names.is_empty() {
-            return Err(Unknown::failed("no peer address resolves"));
+            return Err(DataError::failed("no peer address resolves"));
         }
         // Connections to any loopback address come from these two.
         if settings.peers.iter().any(IpAddr::is_loopback) {
@@ -205,7 +205,7 @@ impl Standby {
     pub(super) async fn watch_for_outages(
         &self,
         state: &mut StateGuard<'_>,
-    ) -> Result<Option<Settings>, Unknown> {
+    ) -> Result<Option<ListenerSettings>, DataError> {
         let settings = self.discover_peers(state, Measurement::OncePerPlan).await?;
         let Some(settings) = settings.filter(|it| !it.peers.is_empty()) else {
             return Ok(None);
@@ -223,8 +223,8 @@ impl Standby {
     pub(super) async fn start(
         &self,
         state: &StateGuard<'_>,
-        settings: &Settings,
-    ) -> Result<Coverage, Unknown> {
+        settings: &ListenerSettings,
+    ) -> Result<Coverage, DataError> {
         // The release below would end that restart's hold. Only the guard's owner can begin a restart.
         if let Some(coverage) = &state.restart_coverage {
             return Ok(coverage.clone());
@@ -244,7 +244,7 @@ impl Standby {
 
     /// Starts, keeps or ends the watch, and returns the losses to report now. Called at least once a
     /// second.
-    pub async fn watch_replication(&self) -> Result<Vec<LostData>, Unknown> {
+    pub async fn watch_replication(&self) -> Result<Vec<LostData>, DataError> {
         let plan = self.site.link.active_plan();
         if let Some(plan) = plan
             && let Err(why) = self.join_plan(plan.id).await
@@ -285,7 +285,7 @@ impl Standby {
 
     /// Takes the last sample if the plan has just ended. A daemon that stops without it could not tell
     /// the reboot that follows from one during the plan.
-    pub async fn finish_before_exit(&self) -> Result<(), Unknown> {
+    pub async fn finish_before_exit(&self) -> Result<(), DataError> {
         if self.lock_record().await?.coverage.is_some() {
             let _ = timeout(REPLICA_LAG, self.plan_end()).await;
         }
@@ -298,7 +298,7 @@ impl Standby {
     }
 
     /// Watches a replicating node before its rehearsal, which may come late or never.
-    async fn join_plan(&self, plan: PlanId) -> Result<(), Unknown> {
+    async fn join_plan(&self, plan: PlanId) -> Result<(), DataError> {
         if !self.site.adapter.can_refuse_clients()
             || self.lock_record().await?.cache.checked_plan == Some(plan)
         {
@@ -330,7 +330,10 @@ impl RecordGuard<'_> {
     ///
     /// A listener reads its settings only at its start, so the watch keeps its earlier settings until the
     /// listener that uses them has exited.
-    pub(super) async fn begin_watch(&mut self, settings: &Settings) -> Result<Coverage, Unknown> {
+    pub(super) async fn begin_watch(
+        &mut self,
+        settings: &ListenerSettings,
+    ) -> Result<Coverage, DataError> {
         let (site, control) = (self.site, self.site.control());
         site.helper.create_directory()?;
         let coverage = match self.coverage.clone() {
@@ -366,7 +369,11 @@ impl RecordGuard<'_> {
     }
 
     /// Returns the coverage for `settings`. `earlier` is that of the watch in progress, if any.
-    async fn new_coverage(&self, earlier: Option<Coverage>, settings: &Settings) -> Coverage {
+    async fn new_coverage(
+        &self,
+        earlier: Option<Coverage>,
+        settings: &ListenerSettings,
+    ) -> Coverage {
         // Missed rows are measured against the gaps to the peers when the watch first had peers.
         let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {
             _ if settings.peers.is_empty() => RowGaps::default(),
@@ -408,7 +415,7 @@ impl RecordGuard<'_> {
     /// An unknown plan counts as none. It means that the cluster state lacks this node, which is permanent
     /// after its removal, so waiting could keep the listener forever. Ending the watch only stops the
     /// samples: it requires that every stored write is delivered, and it keeps the unreported losses.
-    async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), Unknown> {
+    async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), DataError> {
         let Some(coverage) = self.coverage.clone() else {
             return Ok(());
         };

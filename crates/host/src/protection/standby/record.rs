@@ -15,8 +15,8 @@ use aegis_updates_host_os::storage::files::{self, run_blocking};
 use aegis_updates_host_os::storage::json_file;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_node::data::outage::Outage;
 use aegis_updates_node::data::replication::{Note, Report, Watch};
@@ -117,7 +117,7 @@ pub struct RecordGuard<'a> {
 impl Standby {
     /// Locks the record, and loads it on first use. During a watch, it also refreshes `accepts_loss`,
     /// so that each loss is recorded under the plan's current consent.
-    pub(in crate::protection) async fn lock_record(&self) -> Result<RecordGuard<'_>, Unknown> {
+    pub(in crate::protection) async fn lock_record(&self) -> Result<RecordGuard<'_>, DataError> {
         let mut cache = self.record.lock().await;
         if cache.stored.is_none() {
             self.site.helper.clean_up().await?;
@@ -137,7 +137,7 @@ impl Standby {
         })
     }
 
-    async fn load_record(&self) -> Result<Cache, Unknown> {
+    async fn load_record(&self) -> Result<Cache, DataError> {
         let path = self.site.helper.directory.join(FILE);
         let read = run_blocking(move || json_file::read::<Record>(&path)).await;
         let state = State::load(&self.site.helper).await?;
@@ -177,7 +177,7 @@ impl RecordGuard<'_> {
     }
 
     /// Writes the record if it has changed. An empty record has no file.
-    pub async fn save(&mut self) -> Result<(), Unknown> {
+    pub async fn save(&mut self) -> Result<(), DataError> {
         let content = Some(serde_json::json!(self.cache.record));
         if content != self.cache.stored {
             let path = self.site.helper.directory.join(FILE);

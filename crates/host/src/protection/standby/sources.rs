@@ -19,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
-use crate::helper::listener::Settings;
+use crate::helper::listener::ListenerSettings;
 use crate::protection::peers::peer_arguments;
 use crate::protection::site::Site;
 use crate::protection::state::State;
@@ -93,7 +93,7 @@ async fn is_down(addresses: &[SocketAddr], marked_down: &[SocketAddr]) -> bool {
 }
 
 /// Returns the clients of the database's open and recently closed connections.
-async fn recent_clients(settings: &Settings) -> BTreeSet<SocketAddr> {
+async fn recent_clients(settings: &ListenerSettings) -> BTreeSet<SocketAddr> {
     let states = StateFlags::ESTABLISHED | StateFlags::FIN_WAIT2 | StateFlags::TIME_WAIT;
     let sockets = run_blocking(move || tcp::sockets(states)).await;
     let sockets = sockets.into_iter().flatten();
@@ -114,7 +114,7 @@ pub(super) async fn is_unreplicated(site: &Site) -> bool {
 pub(super) async fn measure(
     site: &Site,
     mut sources: Sources,
-    settings: &Settings,
+    settings: &ListenerSettings,
     names: &BTreeSet<String>,
 ) -> Sources {
     let plan = site.link.active_plan().map(|plan| plan.id);

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 pub use self::state::{Carry, Holder};
 pub use self::transitions::Imported;
+use super::error::DataError;
 use super::reading::Loss;
-use super::unknown::Unknown;
 use crate::base::digest::Digest;
 
 /// What `Export::has_settings` stands for, in messages.
@@ -90,7 +90,7 @@ pub struct Exported {
     /// What the process holds and the export does not.
     pub left: Vec<Loss>,
     /// Why the process's current shield settings are not in the export.
-    pub settings_refusal: Option<Unknown>,
+    pub settings_refusal: Option<DataError>,
 }
 
 impl MemoryState {

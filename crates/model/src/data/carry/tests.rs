@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::json;
 
 use super::*;
-use crate::data::unknown::WrongState;
+use crate::data::error::WrongState;
 
 fn memory(start_ms: u64, written_unix_ms: Option<u64>) -> MemoryState {
     let run = Run {

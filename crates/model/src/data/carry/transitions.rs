@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use super::state::{Carry, Contents, Debt, Holder};
 use super::{Activity, Export, Exported, MemoryState};
+use crate::data::error::WrongState;
 use crate::data::fence::{Fence, is_unbroken};
-use crate::data::unknown::WrongState;
 
 impl Carry {
     const fn contents_mut(&mut self) -> &mut Contents {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_model::data::{
-    Converted, CopyKind, Files, Loss, Reading, Restore, Trial, Unknown, models_of,
+    Converted, CopyKind, DataError, Files, Loss, Reading, Restore, Trial, models_of,
 };
 
 use crate::data::evidence::{Facts, Question, Situation, Stop};
@@ -16,7 +16,7 @@ pub(super) struct Conversions {
     /// The restore that installs each converted model.
     pub proven: BTreeMap<String, Restore>,
     /// The models that another attempt may convert, unless `--accept-loss` names them.
-    pub interrupted: Vec<(String, Unknown)>,
+    pub interrupted: Vec<(String, DataError)>,
 }
 
 impl Conversions {
@@ -48,7 +48,7 @@ impl Conversions {
 pub(super) enum Outcome {
     Proven(Box<Restore>),
     /// Another attempt may succeed.
-    Interrupted(Unknown),
+    Interrupted(DataError),
     Impossible,
 }
 

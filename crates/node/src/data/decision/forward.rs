@@ -87,9 +87,9 @@ fn is_rehearsed(facts: &Facts) -> bool {
 mod tests {
     use aegis_updates_model::base::digest::Digest;
     use aegis_updates_model::data::copy::CopyId;
+    use aegis_updates_model::data::error::DataError;
     use aegis_updates_model::data::reading::{Amount, Reading};
     use aegis_updates_model::data::trial::TrialOutcome;
-    use aegis_updates_model::data::unknown::Unknown;
 
     use super::*;
     use crate::data::decision::decide;
@@ -134,7 +134,7 @@ mod tests {
         let Err(Stop::Ask(Question::Trial(trial))) = propose(&facts) else {
             panic!("the old binary needs a trial");
         };
-        let why = Unknown::unavailable("no sandbox");
+        let why = DataError::unavailable("no sandbox");
         facts.answers.trials.insert(trial, Err(why));
         let Err(Stop::Objection(objection)) = decide(&facts) else {
             panic!("the conversion is not proven");

@@ -29,8 +29,8 @@ pub(super) use self::proposal::consent;
 use self::proposal::{Proposal, keep_files, uncounted_changes};
 pub(super) use self::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
 use aegis_updates_model::data::{
-    Action, Amount, CopyId, CopyInfo, CopyKind, DataTask, Finding, Loss, Objection, Reading,
-    Restore, Start, Storage, Unknown, merge, models_of, newest,
+    Action, Amount, CopyId, CopyInfo, CopyKind, DataError, DataTask, Finding, Loss, Objection,
+    Reading, Restore, Start, Storage, merge, models_of, newest,
 };
 
 use crate::data::evidence::{Facts, Live, Situation, Stop, lost_with_process};
@@ -200,7 +200,7 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         (_, Storage::Unknown | Storage::Directory) if policy.skip_rehearsal => Ok(Vec::new()),
         (_, Storage::Unknown | Storage::Directory) => {
             let why = "it needs `database.data_dir` in this host's configuration";
-            Err(Objection::NotRehearsed(Unknown::unavailable(why)).into())
+            Err(Objection::NotRehearsed(DataError::unavailable(why)).into())
         }
     }
 }

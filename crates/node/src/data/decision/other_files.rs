@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Amount, CopyId, CopyKind, Files, Loss, Objection, OtherFiles, PATH_PREFIX, Restore, Start,
-    Storage, Trial, TrialOutcome, Unknown, entry_of, has_wal_name, merge,
+    Amount, CopyId, CopyKind, DataError, Files, Loss, Objection, OtherFiles, PATH_PREFIX, Restore,
+    Start, Storage, Trial, TrialOutcome, entry_of, has_wal_name, merge,
 };
 use aegis_updates_model::plans::data_policy::OTHER_FILES;
 
@@ -258,7 +258,7 @@ fn trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Result<Option<&'a TrialOu
     match facts.answers.trials.get(&trial) {
         None => Err(Stop::Ask(Question::Trial(trial))),
         // Consent is not requested for a loss that another attempt may rule out.
-        Some(Err(why @ Unknown::Failed { .. })) if !facts.task.policy.skip_rehearsal => {
+        Some(Err(why @ DataError::Failed { .. })) if !facts.task.policy.skip_rehearsal => {
             Err(Objection::Failed(why.clone()).into())
         }
         Some(outcome) => Ok(outcome.as_ref().ok()),

@@ -15,7 +15,7 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::data::{
-    Amount, CopyId, CopyKind, Loss, Objection, Read, Reading, Restore, Start, Unknown,
+    Amount, CopyId, CopyKind, DataError, Loss, Objection, Read, Reading, Restore, Start,
     does_not_start, merge, models_of,
 };
 
@@ -39,7 +39,7 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     match evidence::gather(facts) {
         // This host can never run a trial, and its node does not serve. Starting the old binary
         // destroys nothing, because the files are saved first and the node is verified afterwards.
-        Err(Stop::Objection(Objection::NotRehearsed(Unknown::Unavailable { .. })))
+        Err(Stop::Objection(Objection::NotRehearsed(DataError::Unavailable { .. })))
             if facts.task.policy.recovery && is_out =>
         {
             Ok(without_trial(facts, copy))

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Converted, CopyId, CopyInfo, CopyKind, DataTask, Files, History, Layout, Loss, OtherFiles,
-    Reading, Trial, TrialOutcome, Unknown, newest,
+    Converted, CopyId, CopyInfo, CopyKind, DataError, DataTask, Files, History, Layout, Loss,
+    OtherFiles, Reading, Trial, TrialOutcome, newest,
 };
 
 use super::situation::Situation;
@@ -49,7 +49,7 @@ pub enum Live {
     Counted(Reading),
     /// `in_use` lists the models in memory that the files show to be in use.
     Uncounted {
-        why: Unknown,
+        why: DataError,
         in_use: BTreeSet<String>,
     },
     Stopped,
@@ -57,18 +57,18 @@ pub enum Live {
 
 #[derive(Debug, Clone, Default)]
 pub struct Answers {
-    pub trials: BTreeMap<Trial, Result<TrialOutcome, Unknown>>,
+    pub trials: BTreeMap<Trial, Result<TrialOutcome, DataError>>,
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
     pub other_files: BTreeMap<Files, OtherFiles>,
-    pub conversions: BTreeMap<String, Result<Converted, Unknown>>,
-    pub recount: Option<Result<Reading, Unknown>>,
+    pub conversions: BTreeMap<String, Result<Converted, DataError>>,
+    pub recount: Option<Result<Reading, DataError>>,
     /// One reading for each save that was awaited.
-    pub after_save: Vec<Result<Reading, Unknown>>,
+    pub after_save: Vec<Result<Reading, DataError>>,
 }
 
 impl Live {
     /// Returns why the running process could not be counted.
-    pub(crate) const fn failure(&self) -> Option<&Unknown> {
+    pub(crate) const fn failure(&self) -> Option<&DataError> {
         match self {
             Self::Uncounted { why, .. } => Some(why),
             Self::Counted(_) | Self::Stopped => None,
@@ -153,7 +153,7 @@ pub(crate) mod tests {
     fn absent_or_failed_trial_stops_the_decision() {
         let binary = Digest::of(b"binary");
         let trial = || Trial::new(&Files::Live, &[binary]);
-        let why = || Unknown::unavailable("no sandbox");
+        let why = || DataError::unavailable("no sandbox");
         for (answer, suspects_loss, expected) in [
             (Some(Ok(TrialOutcome::default())), false, None),
             (None, false, Some(Stop::Ask(Question::Trial(trial())))),

@@ -45,7 +45,7 @@ use self::trials::{
     TargetTrial, compares_values, forecasts_rollback, target_trial, writer_then_target,
 };
 pub(super) use self::without_trial::{lost_with_process, unrehearsed};
-use aegis_updates_model::data::{Finding, Loss, Objection, Read, Reading, Unknown, models_of};
+use aegis_updates_model::data::{DataError, Finding, Loss, Objection, Read, Reading, models_of};
 use aegis_updates_model::plans::version;
 
 pub(super) struct Evidence<'a> {
@@ -106,7 +106,7 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
 
 fn hold_for_torn(model: &str) -> Stop {
     let model = model.to_owned();
-    Objection::NotRehearsed(Unknown::Torn { model }).into()
+    Objection::NotRehearsed(DataError::Torn { model }).into()
 }
 
 /// Returns what only the live process holds, for a rollback that needs no trial otherwise. Unchanged

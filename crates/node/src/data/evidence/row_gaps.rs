@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
 
 /// A node's live rows by table.
-pub type Tables = BTreeMap<String, Result<u64, Unknown>>;
+pub type Tables = BTreeMap<String, Result<u64, DataError>>;
 
 /// This node's row count minus the peer's, by peer and table, for the tables in which they differ.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,13 +24,13 @@ enum Difference {
     MissingThere(i64),
     /// Every reading found a gap, but not the same one. This is the last.
     Unsettled(i64),
-    Uncounted(Unknown),
+    Uncounted(DataError),
 }
 
 impl Difference {
     fn between(
-        local: Option<&Result<u64, Unknown>>,
-        remote: Option<&Result<u64, Unknown>>,
+        local: Option<&Result<u64, DataError>>,
+        remote: Option<&Result<u64, DataError>>,
     ) -> Option<Self> {
         let signed = |rows: &u64| rows.cast_signed();
         match (local, remote) {
@@ -63,17 +63,17 @@ impl Difference {
 
 /// The differences from each peer, or the reason why its tables could not be compared.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Comparison(BTreeMap<String, Result<BTreeMap<String, Difference>, Unknown>>);
+pub struct Comparison(BTreeMap<String, Result<BTreeMap<String, Difference>, DataError>>);
 
 impl Comparison {
     /// Compares one reading, and leaves out the gaps in `known`.
     pub fn between(
-        local: &Result<Tables, Unknown>,
-        peers: impl IntoIterator<Item = (String, Result<Tables, Unknown>)>,
+        local: &Result<Tables, DataError>,
+        peers: impl IntoIterator<Item = (String, Result<Tables, DataError>)>,
         known: &RowGaps,
     ) -> Self {
-        let compare = |peer: &str, remote: Result<Tables, Unknown>| {
-            let local = local.as_ref().map_err(Unknown::clone)?;
+        let compare = |peer: &str, remote: Result<Tables, DataError>| {
+            let local = local.as_ref().map_err(DataError::clone)?;
             let remote = remote?;
             let difference = |table: &String| {
                 let found = Difference::between(local.get(table), remote.get(table))?;
@@ -192,13 +192,13 @@ mod tests {
     use super::*;
 
     /// A digit is the rows of table `t`, `-` is no table, `?` a failed count and `!` no response.
-    fn tables(symbol: char) -> Result<Tables, Unknown> {
+    fn tables(symbol: char) -> Result<Tables, DataError> {
         let rows = match symbol {
-            '!' => return Err(Unknown::failed("down")),
+            '!' => return Err(DataError::failed("down")),
             '-' => return Ok(Tables::new()),
             _ => symbol.to_digit(10).map(u64::from),
         };
-        let rows = rows.ok_or_else(|| Unknown::failed("busy"));
+        let rows = rows.ok_or_else(|| DataError::failed("busy"));
         Ok(Tables::from([("t".to_owned(), rows)]))
     }
 

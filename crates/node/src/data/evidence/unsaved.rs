@@ -5,7 +5,7 @@
 //! a loss if it outlasts a save. A renamed table needs a check of its own: Aegis saves it under its old
 //! name, which need not lower any count.
 
-use aegis_updates_model::data::{Amount, Loss, Objection, Reading, Unknown};
+use aegis_updates_model::data::{Amount, DataError, Loss, Objection, Reading};
 
 use super::facts::Facts;
 use super::questions::{Question, Stop};
@@ -168,7 +168,7 @@ fn confirm(facts: &Facts, mut held: Reading, target: &Reading) -> Result<Vec<Los
 fn check_visible(facts: &Facts, held: &Reading, target: &Reading) -> Result<(), Stop> {
     for Loss { model, .. } in held.damaged_by(target) {
         if held.has_records(&model) && facts.recount()?.has_records(&model) {
-            return Err(Objection::Failed(Unknown::Blind { model }).into());
+            return Err(Objection::Failed(DataError::Blind { model }).into());
         }
     }
     Ok(())

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Amount, ExportMode, Fence, Files, Finding, Imported, Loss, LossCause, LostData, MemoryState,
-    SETTINGS, Trial, Unknown,
+    Amount, DataError, ExportMode, Fence, Files, Finding, Imported, Loss, LossCause, LostData,
+    MemoryState, SETTINGS, Trial,
 };
 
 use super::comparison::Check;
@@ -18,7 +18,7 @@ use crate::data::records::Records;
 impl<H: DataHost> Step<'_, H> {
     /// Notices whether the process that held the memory has exited. Returns `None` for a database that
     /// keeps nothing only in memory.
-    pub(super) async fn note_exit(&mut self) -> Result<Option<MemoryState>, Unknown> {
+    pub(super) async fn note_exit(&mut self) -> Result<Option<MemoryState>, DataError> {
         let in_memory = self.host.layout().in_memory;
         if in_memory.is_empty() {
             return Ok(None);
@@ -39,7 +39,7 @@ impl<H: DataHost> Step<'_, H> {
     pub(super) async fn export_memory(
         &mut self,
         mut facts: Facts,
-    ) -> Result<(Option<Finding>, Facts), Unknown> {
+    ) -> Result<(Option<Finding>, Facts), DataError> {
         // Both are read before the export, so that neither vouches for a later write.
         let fence = self.host.fence();
         let Some(memory) = self.note_exit().await? else {
@@ -50,12 +50,12 @@ impl<H: DataHost> Step<'_, H> {
             carry.follow(memory, None);
         }
         let is_rehearsal = facts.is_rehearsal();
-        let is_hung = matches!(facts.live.failure(), Some(Unknown::NoResponse { .. }));
+        let is_hung = matches!(facts.live.failure(), Some(DataError::NoResponse { .. }));
         match &mut facts.live {
             Live::Stopped => return Ok((None, facts)),
             Live::Uncounted { why, .. } if why.is_login() => {
                 // The rehearsal has reported a missing login, but a password can change after it.
-                let is_refused = *why == Unknown::LoginRefused && !is_rehearsal;
+                let is_refused = *why == DataError::LoginRefused && !is_rehearsal;
                 let finding = is_refused.then(|| Finding::SettingsNotExported(why.clone()));
                 return Ok((finding, facts));
             }
@@ -89,7 +89,7 @@ impl<H: DataHost> Step<'_, H> {
             }
             Err(why) if why.is_interruption() && facts.counted().is_some() => return Err(why),
             // The decision asks for consent to lose all secrets. The settings need none.
-            Err(why @ Unknown::BadResponse { .. }) if mode != ExportMode::Probe => {
+            Err(why @ DataError::BadResponse { .. }) if mode != ExportMode::Probe => {
                 Some(Finding::SettingsNotExported(why))
             }
             Err(_) => None,
@@ -99,7 +99,7 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Gives the running process what its predecessor held, and records what is gone. The caller stores
     /// the records.
-    pub(super) async fn import(&mut self, binary: Digest) -> Result<(), Unknown> {
+    pub(super) async fn import(&mut self, binary: Digest) -> Result<(), DataError> {
         let fence = self.host.fence();
         let Some(memory) = self.note_exit().await? else {
             return Ok(());
@@ -118,7 +118,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         before: MemoryState,
         fence: Option<Fence>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         // The import replaces the evidence of what the predecessor held.
         self.store().await?;
         let export = self.records.carry().export();
@@ -146,9 +146,9 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Finds out whether the running process has read its predecessor's secrets from the files.
-    async fn settle_loss(&mut self, binary: Digest, memory: MemoryState) -> Result<(), Unknown> {
+    async fn settle_loss(&mut self, binary: Digest, memory: MemoryState) -> Result<(), DataError> {
         let has_secrets = match self.host.has_secrets().await {
-            Err(why) if why.is_interruption() || why == Unknown::sealed() => return Err(why),
+            Err(why) if why.is_interruption() || why == DataError::sealed() => return Err(why),
             answer => answer.ok(),
         };
         let survivors = self.records.survivors(binary);
@@ -186,8 +186,8 @@ impl<H: DataHost> Check<'_, H> {
     ///
     /// An operator can unseal a vault only once clients are let in. The import stays due, so the export
     /// is kept until the vault has been seen to hold every secret.
-    pub(super) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), Unknown> {
-        let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == Unknown::sealed());
+    pub(super) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), DataError> {
+        let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == DataError::sealed());
         let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
             return Ok(());
         };
@@ -205,7 +205,7 @@ impl<H: DataHost> Check<'_, H> {
         let Verdict { missing, findings } = verdict;
         missing.retain(|loss| loss.model != model);
         findings.retain(|it| !matches!(it, Finding::Lost(lost) if lost.model == model));
-        findings.push(Finding::NotImported(Unknown::sealed()));
+        findings.push(Finding::NotImported(DataError::sealed()));
         Ok(())
     }
 }
@@ -217,7 +217,7 @@ pub fn lost_in_crash(records: &Records) -> Vec<LostData> {
 }
 
 /// Forgets those losses, once the ledger has them.
-pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
+pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut records = host.load().await?;
     records.carry_mut().clear_losses();
     host.store(&records).await
@@ -226,7 +226,7 @@ pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unkn
 /// Brings the carry up to date outside a planned restart: notes the holder's exit, imports into its
 /// successor, and then deletes the export unless the caller `needs_export`. `next_carry_step` decides
 /// when that is due.
-pub async fn catch_up(host: &mut impl DataHost, needs_export: bool) -> Result<(), Unknown> {
+pub async fn catch_up(host: &mut impl DataHost, needs_export: bool) -> Result<(), DataError> {
     let mut step = Step::load(host).await?;
     if step.records.carry_between_restarts().is_none() {
         return Ok(());

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Fence, Files, Finding, PATH_PREFIX, Reading, Storage, Trial, TrialOutcome, Unknown,
+    DataError, Fence, Files, Finding, PATH_PREFIX, Reading, Storage, Trial, TrialOutcome,
     is_same_hold, models_of,
 };
 use aegis_updates_model::plans::data_policy::OTHER_FILES;
@@ -28,7 +28,7 @@ type Counted = (Reading, Option<Fence>);
 
 impl<H: DataHost> Check<'_, H> {
     /// Returns the verdict, and what the database holds if that could be counted.
-    pub async fn compare(&mut self) -> Result<(Verdict, Option<Reading>), Unknown> {
+    pub async fn compare(&mut self) -> Result<(Verdict, Option<Reading>), DataError> {
         let (restart, binary) = (self.restart, self.binary);
         let mut before = restart.origin().reading.clone();
         if restart.restores_backup() {
@@ -38,7 +38,7 @@ impl<H: DataHost> Check<'_, H> {
         let is_live = counted.is_ok();
         let mut actual = match counted {
             Ok(reading) => reading,
-            Err(why @ Unknown::LoginRefused) if self.release_broke_login() => {
+            Err(why @ DataError::LoginRefused) if self.release_broke_login() => {
                 return Err(why);
             }
             // A trial brings its own login.
@@ -49,7 +49,7 @@ impl<H: DataHost> Check<'_, H> {
                 }
                 None => return Err(why),
             },
-            Err(why @ Unknown::NotCountable) if before.is_none() => {
+            Err(why @ DataError::NotCountable) if before.is_none() => {
                 // The origin may have had the routes, and only been down or slow before its stop.
                 if restart.is_update(binary) {
                     before = self.read_origin().await?;
@@ -60,7 +60,7 @@ impl<H: DataHost> Check<'_, H> {
                 Reading::default()
             }
             // The binary has none of the models.
-            Err(Unknown::NotCountable) => Reading::default(),
+            Err(DataError::NotCountable) => Reading::default(),
             Err(why) => return Err(why),
         };
         if before.is_none() {
@@ -74,7 +74,7 @@ impl<H: DataHost> Check<'_, H> {
             self.host.observe_process().await?;
             let running = self.host.memory().await?.run;
             if running.is_none_or(|run| run.id != holder.run().id) {
-                return Err(Unknown::failed("the database has restarted again"));
+                return Err(DataError::failed("the database has restarted again"));
             }
         }
         // Read after the count, so that the fence covers it.
@@ -111,9 +111,9 @@ impl<H: DataHost> Check<'_, H> {
 
     /// Runs a trial that may excuse a loss. The outcome is empty if this host cannot run it. Fails if its
     /// helper was killed, which must not blame the release.
-    pub async fn control_trial(&mut self, trial: &Trial) -> Result<TrialOutcome, Unknown> {
+    pub async fn control_trial(&mut self, trial: &Trial) -> Result<TrialOutcome, DataError> {
         match run_trial(self.host, self.restart.task(), trial).await {
-            Err(why @ Unknown::Failed { .. }) => Err(why),
+            Err(why @ DataError::Failed { .. }) => Err(why),
             outcome => Ok(outcome.unwrap_or_default()),
         }
     }
@@ -125,7 +125,7 @@ impl<H: DataHost> Check<'_, H> {
         actual: &Reading,
         expected: &mut [Expected],
         verdict: &Verdict,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let (restart, binary) = (self.restart, self.binary);
         let mut shrunk = models_of(&verdict.missing);
         shrunk.extend(verdict.findings.iter().filter_map(|finding| match finding {
@@ -166,7 +166,7 @@ impl<H: DataHost> Check<'_, H> {
     }
 
     /// Counts the origin's copy, for an origin that could not be counted itself.
-    async fn read_origin(&mut self) -> Result<Option<Counted>, Unknown> {
+    async fn read_origin(&mut self) -> Result<Option<Counted>, DataError> {
         let (restart, binary) = (self.restart, self.binary);
         let Some((copy, fence)) = restart.origin().copy.clone() else {
             return Ok(None);
@@ -180,21 +180,21 @@ impl<H: DataHost> Check<'_, H> {
             let (origin, policy) = (restart.origin(), restart.policy_for(binary));
             if origin.refused_login && origin.binary != binary && !policy.skip_rehearsal {
                 let detail = "the previous binary did not become healthy on its copy".to_owned();
-                return Err(Unknown::Failed { detail });
+                return Err(DataError::Failed { detail });
             }
         }
         Ok(None)
     }
 
     /// Returns what a binary reads from the files in a trial, or `None` if no such trial is possible.
-    async fn read(&mut self, files: Files, binary: Digest) -> Result<Option<Reading>, Unknown> {
+    async fn read(&mut self, files: Files, binary: Digest) -> Result<Option<Reading>, DataError> {
         if self.host.layout().storage != Storage::Directory {
             return Ok(None);
         }
         let trial = Trial::new(&files, &[binary]);
         match self.host.trial(self.restart.task(), &trial).await {
             Ok(mut outcome) => match outcome.torn.pop_first() {
-                Some(model) => Err(Unknown::Torn { model }),
+                Some(model) => Err(DataError::Torn { model }),
                 None => Ok(outcome.reading().ok().cloned()),
             },
             Err(why) if why.may_pass() && !self.is_waived(&why) => Err(why),
@@ -205,7 +205,7 @@ impl<H: DataHost> Check<'_, H> {
     /// Whether `--skip-rehearsal` waives a trial that failed for this reason. The flag exists for hosts
     /// that are too small for one. It does not excuse a trial that was interrupted, or one whose space
     /// the update has checked.
-    fn is_waived(&self, why: &Unknown) -> bool {
+    fn is_waived(&self, why: &DataError) -> bool {
         let restart = self.restart;
         let running = match restart {
             Restart::Planned(_) => restart.task().target,
@@ -213,8 +213,8 @@ impl<H: DataHost> Check<'_, H> {
         };
         restart.policy_for(running).skip_rehearsal
             && match why {
-                Unknown::NoMemory { .. } => true,
-                Unknown::NoRoom { .. } => !restart.can_roll_back(running),
+                DataError::NoMemory { .. } => true,
+                DataError::NoRoom { .. } => !restart.can_roll_back(running),
                 _ => false,
             }
     }
@@ -316,7 +316,7 @@ impl<H: DataHost> Check<'_, H> {
     }
 }
 
-fn not_compared(why: Unknown) -> Verdict {
+fn not_compared(why: DataError) -> Verdict {
     let mut verdict = Verdict::default();
     verdict.findings.push(Finding::NotCompared(why));
     verdict

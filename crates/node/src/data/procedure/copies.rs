@@ -1,14 +1,16 @@
 //! Deletes the copies that have expired, and spare ones if space is short.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, DataTask, Retained, Unknown, newest};
+use aegis_updates_model::data::{
+    CopyId, CopyInfo, CopyKind, DataError, DataTask, Retained, newest,
+};
 
 use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::data::decision::{Reachable, expiry};
 
 /// Fails unless this many copies fit, if necessary in place of the spare ones.
-pub async fn check_room(host: &mut impl DataHost, copies: u64) -> Result<(), Unknown> {
+pub async fn check_room(host: &mut impl DataHost, copies: u64) -> Result<(), DataError> {
     Step::load(host).await?.check_room(copies, None).await
 }
 
@@ -16,13 +18,13 @@ pub async fn check_room(host: &mut impl DataHost, copies: u64) -> Result<(), Unk
 pub async fn whole_copy_of(
     host: &mut impl DataHost,
     binary: Digest,
-) -> Result<Option<CopyId>, Unknown> {
+) -> Result<Option<CopyId>, DataError> {
     Ok(newest(&host.copies().await?, CopyKind::WholeDirectory, binary).cloned())
 }
 
 /// Deletes the `--back-up-data` copies that no rollback can use, if `good` is running. The current
 /// data is valid for that binary, so its own copy must never be restored.
-pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Result<(), Unknown> {
+pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Result<(), DataError> {
     let mut copies = host.copies().await?;
     copies.retain(|copy| copy.kind == CopyKind::WholeDirectory);
     let reachable = Reachable {
@@ -47,7 +49,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         copies: u64,
         source: Option<&CopyId>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         match self.host.check_room(copies).await {
             Err(why) if why.is_disk_full() && self.delete_spare(source).await? => {
                 self.host.check_room(copies).await
@@ -66,7 +68,10 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Deletes the spare copies other than `source`, and returns whether there were any.
-    pub(super) async fn delete_spare(&mut self, source: Option<&CopyId>) -> Result<bool, Unknown> {
+    pub(super) async fn delete_spare(
+        &mut self,
+        source: Option<&CopyId>,
+    ) -> Result<bool, DataError> {
         let mut copies = self.host.copies().await?;
         copies.retain(|copy| self.records.is_spare(copy) && source != Some(&copy.id));
         for copy in &copies {
@@ -83,7 +88,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         task: &DataTask,
         running: Digest,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let reachable = Reachable {
             running,
             rollback_target: task.rollback_target,
@@ -108,7 +113,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Deletes the copy that stayed only for the crash watch, unless a crash or a loss keeps it.
-    pub(super) async fn expire_watched(&mut self, id: &CopyId) -> Result<(), Unknown> {
+    pub(super) async fn expire_watched(&mut self, id: &CopyId) -> Result<(), DataError> {
         let mut copies = self.host.copies().await?;
         if !self.records.retained().contains_key(id) {
             self.expire(id, &mut copies).await?;
@@ -119,7 +124,7 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Deletes a copy that no rollback can use, and removes it from `copies`. It stays if it may hold
     /// what a crash has damaged, or what one may still damage (R24).
-    async fn expire(&mut self, id: &CopyId, copies: &mut Vec<CopyInfo>) -> Result<(), Unknown> {
+    async fn expire(&mut self, id: &CopyId, copies: &mut Vec<CopyInfo>) -> Result<(), DataError> {
         // A rollback would restore an outdated `--back-up-data` copy.
         let may_stay = copies
             .iter()
@@ -136,7 +141,7 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 /// Deletes the copies that have reached their age limit, unless a restart is in progress.
-pub async fn expire_by_age(host: &mut impl DataHost) -> Result<(), Unknown> {
+pub async fn expire_by_age(host: &mut impl DataHost) -> Result<(), DataError> {
     let (mut records, now_ms) = (host.load().await?, host.unix_ms());
     let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= now_ms);
     if records.restart().is_some() || !is_due(records.next_expiry_unix_ms()) {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::data::{Finding, Reading, Storage, Unknown};
+use aegis_updates_model::data::{DataError, Finding, Reading, Storage};
 
 use super::host::{DataHost, Process, Sampling};
 use super::step::Step;
@@ -18,7 +18,7 @@ use crate::data::records::{CrashWatch, Restart};
 pub async fn check_after_crash(
     host: &mut impl DataHost,
     is_needed: bool,
-) -> Result<Vec<Finding>, Unknown> {
+) -> Result<Vec<Finding>, DataError> {
     let mut step = Step::load(host).await?;
     if step.records.restart().is_none() && step.records.crash_watch().is_some() {
         step.follow_process(is_needed).await?;
@@ -31,7 +31,7 @@ pub async fn check_after_crash(
 pub async fn confirm_crash_findings(
     host: &mut impl DataHost,
     reported: &[Finding],
-) -> Result<(), Unknown> {
+) -> Result<(), DataError> {
     let mut records = host.load().await?;
     records.confirm_crash_findings(reported);
     host.store(&records).await
@@ -43,7 +43,7 @@ const fn is_due(watch: &CrashWatch) -> bool {
 }
 
 impl<H: DataHost> Step<'_, H> {
-    async fn follow_process(&mut self, is_needed: bool) -> Result<(), Unknown> {
+    async fn follow_process(&mut self, is_needed: bool) -> Result<(), DataError> {
         let began_ms = self.host.unix_ms();
         self.host.observe_process().await?;
         self.notice_crash(began_ms).await;
@@ -97,7 +97,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Records what the stop that follows must show. `process` was seen after `unix_ms`.
-    pub(super) fn await_save(&mut self, process: Process, unix_ms: u64) -> Result<(), Unknown> {
+    pub(super) fn await_save(&mut self, process: Process, unix_ms: u64) -> Result<(), DataError> {
         match process {
             Process::Running(_) => self.records.expect_save(unix_ms)?,
             // An earlier attempt has stopped it.

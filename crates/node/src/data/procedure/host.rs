@@ -7,8 +7,8 @@ use std::ops::Range;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::Run;
 use aegis_updates_model::data::{
-    Conversion, CopyId, CopyInfo, CopyKind, DataTask, Export, ExportMode, Exported, Fence, Files,
-    Finding, Layout, MemoryState, OtherFiles, Reading, Trial, TrialOutcome, Unknown,
+    Conversion, CopyId, CopyInfo, CopyKind, DataError, DataTask, Export, ExportMode, Exported,
+    Fence, Files, Finding, Layout, MemoryState, OtherFiles, Reading, Trial, TrialOutcome,
 };
 
 use crate::data::records::Records;
@@ -35,13 +35,13 @@ pub enum Sampling {
 pub trait DataHost {
     fn unix_ms(&self) -> u64;
 
-    async fn load(&mut self) -> Result<Records, Unknown>;
+    async fn load(&mut self) -> Result<Records, DataError>;
 
     /// Replaces the records atomically and durably.
-    async fn store(&mut self, records: &Records) -> Result<(), Unknown>;
+    async fn store(&mut self, records: &Records) -> Result<(), DataError>;
 
     /// Finds the database's process, which the following calls then refer to.
-    async fn observe_process(&mut self) -> Result<Process, Unknown>;
+    async fn observe_process(&mut self) -> Result<Process, DataError>;
 
     /// Describes the database that `observe_process` last found.
     fn layout(&self) -> Layout;
@@ -50,10 +50,10 @@ pub trait DataHost {
     async fn is_countable(&mut self) -> Option<bool>;
 
     /// Counts the live database.
-    async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown>;
+    async fn count(&mut self, sampling: Sampling) -> Result<Reading, DataError>;
 
     /// Describes the memory of the database that `observe_process` last found.
-    async fn memory(&mut self) -> Result<MemoryState, Unknown>;
+    async fn memory(&mut self) -> Result<MemoryState, DataError>;
 
     /// Identifies the process that `observe_process` last found.
     fn run(&self) -> Option<Run>;
@@ -63,31 +63,31 @@ pub trait DataHost {
     async fn has_saved_since(&mut self, unix_ms: u64) -> bool;
 
     /// Returns the models with a file that was last written in this period, and is empty or cut off.
-    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, Unknown>;
+    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, DataError>;
 
-    async fn has_secrets(&mut self) -> Result<bool, Unknown>;
+    async fn has_secrets(&mut self) -> Result<bool, DataError>;
 
     /// Stores what that process holds only in memory, atomically and durably.
-    async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown>;
+    async fn export(&mut self, mode: ExportMode) -> Result<Exported, DataError>;
 
     /// Adds to that process what it lacks of these parts of the export. Returns the parts that it now
     /// has, which are fewer if the export is damaged or the process refuses the settings.
-    async fn import(&mut self, parts: Export) -> Result<Export, Unknown>;
+    async fn import(&mut self, parts: Export) -> Result<Export, DataError>;
 
-    async fn delete_export(&mut self) -> Result<(), Unknown>;
+    async fn delete_export(&mut self) -> Result<(), DataError>;
 
     /// Describes the data that the database has and the checks do not cover, as far as that is known.
     async fn unprotected(&mut self) -> Vec<Finding>;
 
     /// Fails if peers replicate to this node and the host could not store their writes.
-    async fn check_write_store(&mut self) -> Result<(), Unknown>;
+    async fn check_write_store(&mut self) -> Result<(), DataError>;
 
     /// Fails if the daemon is known to be unable to reach the database behind a fence.
-    async fn try_fence(&mut self) -> Result<(), Unknown>;
+    async fn try_fence(&mut self) -> Result<(), DataError>;
 
     /// Starts to store replicated writes and, if the host can, to refuse clients. Fails only if
     /// replicated writes would be missed.
-    async fn shut_out_clients(&mut self) -> Result<(), Unknown>;
+    async fn shut_out_clients(&mut self) -> Result<(), DataError>;
 
     /// Whether the restart has failed, and no further attempt is in progress.
     fn has_given_up(&self) -> bool;
@@ -95,7 +95,7 @@ pub trait DataHost {
     /// Returns the current fence, or `None` if clients can reach the database.
     fn fence(&mut self) -> Option<Fence>;
 
-    async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown>;
+    async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, DataError>;
 
     /// Exports a model from the live database, or from the one that `source` starts. Returns what was
     /// exported.
@@ -104,21 +104,21 @@ pub trait DataHost {
         task: &DataTask,
         conversion: &Conversion,
         source: Option<&Trial>,
-    ) -> Result<Reading, Unknown>;
+    ) -> Result<Reading, DataError>;
 
-    async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown>;
+    async fn copies(&mut self) -> Result<Vec<CopyInfo>, DataError>;
 
     /// Fails unless this many further copies of the data fit.
-    async fn check_room(&mut self, copies: u64) -> Result<(), Unknown>;
+    async fn check_room(&mut self, copies: u64) -> Result<(), DataError>;
 
     /// Copies the files of the stopped database, unless a copy with this ID exists.
-    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown>;
+    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), DataError>;
 
     /// Returns the models whose live files differ from the copy's, including `OTHER_FILES`.
-    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown>;
+    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, DataError>;
 
     /// Lists the files that no model explains. Empty for a database whose files are not judged.
-    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, Unknown>;
+    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, DataError>;
 
     /// Whether the database may get the older files of this copy. One with its own replication log may
     /// not: it would lack entries that it has acknowledged, and forget its votes.
@@ -132,7 +132,7 @@ pub trait DataHost {
         &mut self,
         copy: &CopyId,
         models: Option<&BTreeSet<String>>,
-    ) -> Result<(), Unknown>;
+    ) -> Result<(), DataError>;
 
-    async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown>;
+    async fn delete(&mut self, copy: &CopyId) -> Result<(), DataError>;
 }

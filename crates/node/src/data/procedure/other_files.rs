@@ -3,7 +3,7 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Amount, Baseline, CopyKind, DataTask, Files, Loss, Objection, Start, Storage, Trial, Unknown,
+    Amount, Baseline, CopyKind, DataError, DataTask, Files, Loss, Objection, Start, Storage, Trial,
     is_unbroken, newest,
 };
 use aegis_updates_model::plans::data_policy::OTHER_FILES;
@@ -19,7 +19,7 @@ use crate::data::records::Restart;
 impl<H: DataHost> Step<'_, H> {
     /// Whether a rollback must be decided again, because the process could not be counted and its stop may
     /// have saved records of a model that the target lacks.
-    pub(super) async fn has_unseen_records(&mut self, binary: Digest) -> Result<bool, Unknown> {
+    pub(super) async fn has_unseen_records(&mut self, binary: Digest) -> Result<bool, DataError> {
         let Some(restart @ Restart::Planned(_)) = self.records.restart() else {
             return Ok(false);
         };
@@ -54,7 +54,7 @@ impl<H: DataHost> Step<'_, H> {
 
 impl<H: DataHost> Check<'_, H> {
     /// Returns the files that an update has emptied, and records the baseline.
-    pub(super) async fn check_after_start(&mut self) -> Result<Option<Loss>, Unknown> {
+    pub(super) async fn check_after_start(&mut self) -> Result<Option<Loss>, DataError> {
         let (restart, binary) = (self.restart, self.binary);
         let binaries = [restart.origin().binary, binary];
         let is_update = restart.is_update(binary) && !restart.restores_backup();

@@ -2,7 +2,7 @@
 //! writes refuses the restart. Lesser gaps become remarks.
 
 use aegis_updates_model::data::{
-    CopyKind, Files, Finding, LossCause, LostData, Objection, Storage, Unknown,
+    CopyKind, DataError, Files, Finding, LossCause, LostData, Objection, Storage,
 };
 use aegis_updates_model::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
@@ -36,7 +36,7 @@ impl<H: DataHost> Step<'_, H> {
     pub fn without_write_store(
         &self,
         facts: &Facts,
-        why: Unknown,
+        why: DataError,
     ) -> Result<Vec<Finding>, Objection> {
         let policy = &facts.task.policy;
         if policy.accepts(REPLICATED_WRITES) || policy.recovery && self.records.may_miss_writes() {

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::data::{
-    Baseline, CopyId, DataTask, Fence, Files, Finding, Objection, Start, Trial, Unknown,
+    Baseline, CopyId, DataError, DataTask, Fence, Files, Finding, Objection, Start, Trial,
 };
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 
@@ -55,7 +55,7 @@ impl<H: DataHost> Step<'_, H> {
         let (carried, facts) = self.export_memory(facts).await?;
         let mut findings = remarks(&facts);
         findings.extend(carried);
-        if !matches!(facts.live.failure(), Some(Unknown::NoResponse { .. })) {
+        if !matches!(facts.live.failure(), Some(DataError::NoResponse { .. })) {
             findings.extend(self.host.unprotected().await);
         }
         if !task.policy.rehearse_only {
@@ -69,12 +69,12 @@ impl<H: DataHost> Step<'_, H> {
         let may_go_unchecked = self.records.may_go_unchecked();
         let (files, verified) = (facts.files(), self.records.writer().unwrap_or(facts.writer));
         match (answer(self.host, facts, decide).await, write_refusal) {
-            (Err(Objection::NotRehearsed(Unknown::NotCountable)), _) if may_go_unchecked => {
+            (Err(Objection::NotRehearsed(DataError::NotCountable)), _) if may_go_unchecked => {
                 // Any binary without routes fails a whole trial, so the verified one is tried alone.
                 match run_trial(self.host, task, &Trial::new(&files, &[verified])).await {
-                    Err(Unknown::NotCountable) => self.records.record_countable(false),
+                    Err(DataError::NotCountable) => self.records.record_countable(false),
                     Err(why) => return Err(Objection::NotRehearsed(why)),
-                    Ok(_) => return Err(Objection::NotRehearsed(Unknown::NotCountable)),
+                    Ok(_) => return Err(Objection::NotRehearsed(DataError::NotCountable)),
                 }
                 self.rehearse_uncountable(task).await
             }
@@ -140,7 +140,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// An automatic rollback is never refused for this. Its listener then shuts no client out.
-    async fn try_fence(&mut self, task: &DataTask) -> Result<(), Unknown> {
+    async fn try_fence(&mut self, task: &DataTask) -> Result<(), DataError> {
         match task.policy.recovery {
             true => Ok(()),
             false => self.host.try_fence().await,
@@ -152,7 +152,7 @@ impl<H: DataHost> Step<'_, H> {
         self.record_trials(facts, &start);
         let origin = Origin {
             binary: facts.writer,
-            refused_login: facts.live.failure().is_some_and(Unknown::is_login),
+            refused_login: facts.live.failure().is_some_and(DataError::is_login),
             reading: facts.counted().map(|live| (live.clone(), fence.clone())),
             copy: None,
         };

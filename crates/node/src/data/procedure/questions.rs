@@ -1,7 +1,7 @@
 //! Gathers the facts that the decision asks for.
 
 use aegis_updates_model::data::{
-    Conversion, Converted, CopyId, DataTask, Objection, Start, Trial, TrialOutcome, Unknown,
+    Conversion, Converted, CopyId, DataError, DataTask, Objection, Start, Trial, TrialOutcome,
 };
 
 use super::host::{DataHost, Sampling};
@@ -57,11 +57,11 @@ pub(super) async fn run_trial(
     host: &mut impl DataHost,
     task: &DataTask,
     trial: &Trial,
-) -> Result<TrialOutcome, Unknown> {
+) -> Result<TrialOutcome, DataError> {
     for _ in 1..TRIAL_ATTEMPTS {
         match host.trial(task, trial).await {
             Ok(outcome) if !outcome.torn.is_empty() => {}
-            Err(Unknown::Failed { .. } | Unknown::NoResponse { .. }) => {}
+            Err(DataError::Failed { .. } | DataError::NoResponse { .. }) => {}
             outcome => return outcome,
         }
     }
@@ -73,7 +73,7 @@ async fn convert(
     host: &mut impl DataHost,
     facts: &Facts,
     model: &str,
-) -> Result<Converted, Unknown> {
+) -> Result<Converted, DataError> {
     let copies = host.copies().await?;
     let mut number = 1;
     while copies.iter().any(|it| it.id == CopyId::converted(number)) {

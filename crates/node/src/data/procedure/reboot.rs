@@ -4,7 +4,7 @@
 //! them, as it does after a crash.
 
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::data::{Export, Loss, Storage, Unknown};
+use aegis_updates_model::data::{DataError, Export, Loss, Storage};
 use aegis_updates_model::plans::outlook::Outlook;
 
 use super::host::{DataHost, Process};
@@ -22,9 +22,9 @@ pub enum RebootNote {
     #[error(
         "a reboot may lose all secrets and the shield's settings, which were not exported: {0}"
     )]
-    NotExported(Unknown),
+    NotExported(DataError),
     #[error("a reboot may lose the shield's settings, which were not exported: {0}")]
-    SettingsNotExported(Unknown),
+    SettingsNotExported(DataError),
     #[error(
         "a reboot loses all data that was not exported, because the database runs without --data-dir"
     )]
@@ -43,7 +43,7 @@ pub enum RebootNote {
 
 /// Exports what the database holds only in memory. Fails if another attempt may succeed. A refusal
 /// becomes a note instead, because the host must remain maintainable.
-pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNote>, Unknown> {
+pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNote>, DataError> {
     let mut step = Step::load(host).await?;
     let Process::Running(_) = step.host.observe_process().await? else {
         return Ok(Vec::new());
@@ -68,7 +68,7 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
         }
         Err(why) if why.is_interruption() => return Err(why),
         // The database has no vault.
-        Err(Unknown::NotCountable) if !memory.is_in_use() => {}
+        Err(DataError::NotCountable) if !memory.is_in_use() => {}
         Err(why) => {
             // Lets `catch_up` report the loss. An earlier export must not appear to be current.
             if carry.export().secrets == 0 {

@@ -7,7 +7,7 @@
 //! | Is running | The running database | A trial of the previous binary, or else its last count |
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{DataTask, Files, LostData, Reading, Storage, Trial, Unknown};
+use aegis_updates_model::data::{DataError, DataTask, Files, LostData, Reading, Storage, Trial};
 
 use super::host::{DataHost, Process, Sampling};
 use super::questions::run_trial;
@@ -15,7 +15,10 @@ use super::step::Step;
 use crate::data::records::{ModelFiles, newly_skipped};
 
 /// Examines the running and the `installed` binary, and stores the result for `Records::status`.
-pub async fn check_replacement(host: &mut impl DataHost, installed: Digest) -> Result<(), Unknown> {
+pub async fn check_replacement(
+    host: &mut impl DataHost,
+    installed: Digest,
+) -> Result<(), DataError> {
     let Process::Running(running) = host.observe_process().await? else {
         return Ok(());
     };
@@ -35,7 +38,7 @@ pub async fn check_replacement(host: &mut impl DataHost, installed: Digest) -> R
 pub async fn confirm_overwritten(
     host: &mut impl DataHost,
     reported: &[LostData],
-) -> Result<(), Unknown> {
+) -> Result<(), DataError> {
     let mut step = Step::load(host).await?;
     step.records.confirm_overwritten(reported);
     step.store().await
@@ -46,7 +49,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         running: Digest,
         installed: Digest,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let has_files = self.host.layout().storage == Storage::Directory;
         match self.records.reader().filter(|_| has_files) {
             None => self.records.record_running(running, ModelFiles::new()),
@@ -72,7 +75,7 @@ impl<H: DataHost> Step<'_, H> {
         Ok(())
     }
 
-    async fn check_running(&mut self, reader: Digest, running: Digest) -> Result<(), Unknown> {
+    async fn check_running(&mut self, reader: Digest, running: Digest) -> Result<(), DataError> {
         let live = self.read_running(running).await?;
         self.records.review_unread(running, &live);
         let skipped = newly_skipped(&Reading::default(), &live);
@@ -94,7 +97,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         running: Digest,
         installed: Digest,
-    ) -> Result<ModelFiles, Unknown> {
+    ) -> Result<ModelFiles, DataError> {
         let tried = self.read_copy(installed).await?;
         if newly_skipped(&Reading::default(), &tried).is_empty() {
             return Ok(ModelFiles::new());
@@ -103,7 +106,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Counts the live database, or a copy of its files if the host cannot log in.
-    async fn read_running(&mut self, running: Digest) -> Result<Reading, Unknown> {
+    async fn read_running(&mut self, running: Digest) -> Result<Reading, DataError> {
         match self.host.count(Sampling::Once).await {
             Err(why) if why.is_login() => self.read_copy(running).await,
             counted => counted,
@@ -111,10 +114,10 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Returns what `binary` reads from a copy of the live files, apart from those that were torn.
-    async fn read_copy(&mut self, binary: Digest) -> Result<Reading, Unknown> {
+    async fn read_copy(&mut self, binary: Digest) -> Result<Reading, DataError> {
         let trial = Trial::new(&Files::Live, &[binary]);
         let outcome = run_trial(self.host, &DataTask::recovery(binary), &trial).await?;
-        let reading = outcome.reading().map_err(Unknown::unavailable)?;
+        let reading = outcome.reading().map_err(DataError::unavailable)?;
         Ok(reading.only(|model| !outcome.torn.contains(model)))
     }
 }

@@ -7,7 +7,7 @@
 //! 5. Delete a restored `--back-up-data` copy. It repeats this too.
 
 use aegis_updates_model::data::{
-    CopyId, CopyInfo, DataTask, Finding, Objection, Restore, Start, Unknown,
+    CopyId, CopyInfo, DataError, DataTask, Finding, Objection, Restore, Start,
 };
 
 use super::copies::whole_copy_of;
@@ -62,7 +62,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         restore: &Restore,
         replaced: Option<CopyId>,
-    ) -> Result<Option<Finding>, Unknown> {
+    ) -> Result<Option<Finding>, DataError> {
         let from = restore.copy.clone();
         let models = match &restore.models {
             Some(models) => models.clone(),
@@ -80,7 +80,7 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Runs the restores that were recorded and have not completed (steps 4 and 5).
     /// On success, none of them delays a start any more.
-    pub(super) async fn finish_restores(&mut self) -> Result<(), Unknown> {
+    pub(super) async fn finish_restores(&mut self) -> Result<(), DataError> {
         let is_due = |it: &&Restart| !it.is_restored() || it.restores_backup();
         let Some(restart) = self.records.restart().filter(is_due) else {
             return Ok(());
@@ -130,14 +130,14 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(());
         }
         self.records.release_copy(&copy)?;
-        Err(Objection::Failed(Unknown::unavailable(format!(
+        Err(Objection::Failed(DataError::unavailable(format!(
             "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
              To keep the mixed files instead, run `aegis-updates node delete-copy NODE {copy}` and try again"
         ))))
     }
 
     /// On a full disk, deletes the spare copies and tries once more.
-    async fn replace_files(&mut self, restore: &Restore) -> Result<(), Unknown> {
+    async fn replace_files(&mut self, restore: &Restore) -> Result<(), DataError> {
         let (copy, models) = (&restore.copy, restore.models.as_ref());
         match self.host.restore(copy, models).await {
             Err(why) if why.is_disk_full() && self.delete_spare(None).await? => {

@@ -11,7 +11,7 @@
 //! If the copy still fails, so does the start, except in the two cases of `is_optional`.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{CopyId, CopyKind, DataTask, Fence, Start, Storage, Unknown};
+use aegis_updates_model::data::{CopyId, CopyKind, DataError, DataTask, Fence, Start, Storage};
 
 use super::copies::whole_copy_of;
 use super::host::DataHost;
@@ -34,7 +34,7 @@ impl<H: DataHost> Step<'_, H> {
         task: &DataTask,
         pending: Pending,
         purpose: Purpose<'_>,
-    ) -> Result<Option<(CopyId, Option<Fence>)>, Unknown> {
+    ) -> Result<Option<(CopyId, Option<Fence>)>, DataError> {
         let restart = self.records.record_decision(task, pending.clone());
         let start = &pending.start;
         // An irreversible update has no rollback that could use a copy.
@@ -64,7 +64,7 @@ impl<H: DataHost> Step<'_, H> {
         // Read before the copy, so that a fence that is raised later does not vouch for it.
         let fence = self.host.fence();
         let mut saved = self.host.save(&id, kind, writer).await;
-        let is_disk_full = saved.as_ref().is_err_and(Unknown::is_disk_full);
+        let is_disk_full = saved.as_ref().is_err_and(DataError::is_disk_full);
         if is_disk_full && self.delete_spare(None).await? {
             saved = self.host.save(&id, kind, writer).await;
         }
@@ -80,7 +80,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         start: &Start,
         backup_id: Option<&CopyId>,
-    ) -> Result<CopyId, Unknown> {
+    ) -> Result<CopyId, DataError> {
         let name = match start.restores.first() {
             Some(restore) if start.restores_backup => Some(restore.copy.replaced()),
             _ => backup_id.cloned(),
@@ -97,7 +97,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         id: &CopyId,
         owner: Digest,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         let kind = match whole_copy_of(self.host, owner).await? {
             Some(existing) if existing == *id => return Ok(()),
             // An update from A to B made A's copy, and B ran. A replacement plan from A to C now finds

@@ -6,7 +6,7 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    DataTask, Fence, Objection, Start, Unknown, is_same_hold, is_unbroken,
+    DataError, DataTask, Fence, Objection, Start, is_same_hold, is_unbroken,
 };
 
 use super::host::{DataHost, Process, Sampling};
@@ -158,7 +158,7 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         task: &DataTask,
         process: Process,
-    ) -> Result<Result<Start, Objection>, Unknown> {
+    ) -> Result<Result<Start, Objection>, DataError> {
         if let Err(objection) = self.require_repair(task).await {
             return Ok(Err(objection));
         }
@@ -173,7 +173,7 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 /// Forgets the restart in progress, because a database backup replaces all data on purpose.
-pub async fn abandon(host: &mut impl DataHost) -> Result<(), Unknown> {
+pub async fn abandon(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut records = host.load().await?;
     if records.restart().is_none() && records.writer().is_none() {
         return Ok(());

@@ -1,6 +1,6 @@
 //! What the steps share: the host, the records, and the gathering of the facts.
 
-use aegis_updates_model::data::{DataTask, Storage, Unknown};
+use aegis_updates_model::data::{DataError, DataTask, Storage};
 
 use super::host::{DataHost, Process, Sampling};
 use crate::data::evidence::{Answers, Facts, Live, Situation, Stage};
@@ -14,12 +14,12 @@ pub(super) struct Step<'a, H> {
 }
 
 impl<'a, H: DataHost> Step<'a, H> {
-    pub async fn load(host: &'a mut H) -> Result<Self, Unknown> {
+    pub async fn load(host: &'a mut H) -> Result<Self, DataError> {
         let records = host.load().await?;
         Ok(Self { host, records })
     }
 
-    pub async fn store(&mut self) -> Result<(), Unknown> {
+    pub async fn store(&mut self) -> Result<(), DataError> {
         self.host.store(&self.records).await
     }
 
@@ -30,7 +30,7 @@ impl<'a, H: DataHost> Step<'a, H> {
         task: &DataTask,
         process: Process,
         sampling: Sampling,
-    ) -> Result<Facts, Unknown> {
+    ) -> Result<Facts, DataError> {
         let origin = self.records.restart().map(|it| it.origin().clone());
         let copies = match self.host.layout().storage {
             Storage::Directory => self.host.copies().await?,
@@ -81,7 +81,7 @@ impl<'a, H: DataHost> Step<'a, H> {
         })
     }
 
-    async fn count(&mut self, sampling: Sampling) -> Result<Live, Unknown> {
+    async fn count(&mut self, sampling: Sampling) -> Result<Live, DataError> {
         let why = match self.host.count(sampling).await {
             Ok(reading) => return Ok(Live::Counted(reading)),
             Err(why) => why,

@@ -1,6 +1,6 @@
 //! Ends a restart whose data cannot be checked, if keeping clients out would protect nothing (R18).
 
-use aegis_updates_model::data::{Amount, Finding, Objection, Unknown};
+use aegis_updates_model::data::{Amount, DataError, Finding, Objection};
 
 use super::host::{DataHost, Process};
 use super::step::Step;
@@ -14,7 +14,7 @@ impl<H: DataHost> Step<'_, H> {
     pub(super) async fn end_unchecked(
         &mut self,
         objection: &Objection,
-    ) -> Result<Option<Vec<Finding>>, Unknown> {
+    ) -> Result<Option<Vec<Finding>>, DataError> {
         let Some((restart, why)) = self.records.restart().zip(cause_of(objection)) else {
             return Ok(None);
         };
@@ -49,7 +49,7 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 /// Returns why the data could not be counted, or `None` if records are known to be missing.
-fn cause_of(objection: &Objection) -> Option<&Unknown> {
+fn cause_of(objection: &Objection) -> Option<&DataError> {
     match objection {
         Objection::NotVerified(why) => Some(why),
         Objection::Missing(losses) => match &losses.first()?.amount {

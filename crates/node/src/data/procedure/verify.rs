@@ -1,6 +1,6 @@
 //! The step after the start: compare the data, and end the restart if nothing is missing.
 
-use aegis_updates_model::data::{Amount, Finding, Loss, Objection, Storage, Unknown};
+use aegis_updates_model::data::{Amount, DataError, Finding, Loss, Objection, Storage};
 use aegis_updates_model::plans::data_policy::OTHER_FILES;
 
 use super::carry::{catch_up, lost_in_crash};
@@ -12,7 +12,7 @@ use crate::data::records::Restart;
 /// Returns the findings if the node may serve.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     let mut result = attempt(host).await;
-    let has_failed = matches!(result, Err(Objection::Failed(Unknown::Failed { .. })));
+    let has_failed = matches!(result, Err(Objection::Failed(DataError::Failed { .. })));
     if has_failed && forget_missing_copy(host).await == Ok(true) {
         result = attempt(host).await;
     }
@@ -27,7 +27,7 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection>
 
 /// Continues the restart without the origin's copy if that is gone, and returns whether it is.
 /// Waiting for it would keep a healthy node out of rotation for good.
-async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, Unknown> {
+async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, DataError> {
     let mut records = host.load().await?;
     let Some((copy, _)) = records.restart().and_then(|it| it.origin().copy.as_ref()) else {
         return Ok(false);
@@ -55,13 +55,13 @@ impl<H: DataHost> Step<'_, H> {
         };
         let Process::Running(binary) = self.host.observe_process().await? else {
             let detail = "it is not running".to_owned();
-            return Err(Unknown::NoResponse { detail }.into());
+            return Err(DataError::NoResponse { detail }.into());
         };
         // Passing would put a mix of files into rotation, and expire the copy that repairs it.
         if restart.is_half_restored() {
             let why =
                 "it was started during the restore of its data directory; repeat the rollback";
-            return Err(Unknown::unavailable(why).into());
+            return Err(DataError::unavailable(why).into());
         }
         // The restart was withdrawn before the stop.
         if matches!(restart, Restart::Planned(_)) && binary == restart.origin().binary {
@@ -132,7 +132,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Returns what keeps the node out of rotation after a failed import.
-    fn not_imported(&self, restart: &Restart, why: Unknown) -> Result<Vec<Loss>, Unknown> {
+    fn not_imported(&self, restart: &Restart, why: DataError) -> Result<Vec<Loss>, DataError> {
         let total = self.records.carry().export().secrets;
         let mut models = self.host.layout().in_memory;
         models.retain(|model| total > 0 && !restart.accepted().contains(model));
@@ -174,7 +174,7 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 /// Forgets the losses that `verify` returned, once the ledger has them.
-pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
+pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut records = host.load().await?;
     if !records.confirm_reported() {
         return Ok(());

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    CopyId, DataTask, Export, Fence, Finding, Loss, Reading, Start, Unknown, WrongState, models_of,
+    CopyId, DataError, DataTask, Export, Fence, Finding, Loss, Reading, Start, WrongState,
+    models_of,
 };
 use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
@@ -313,7 +314,7 @@ impl Records {
             .copy
             .take()
             .ok_or(WrongState::NoOriginCopy)?;
-        let why = Unknown::missing_copy(&copy);
+        let why = DataError::missing_copy(&copy);
         attempts.findings.push(match attempts.origin.reading {
             Some(_) => Finding::NotSurveyed(why),
             None => Finding::NotCompared(why),

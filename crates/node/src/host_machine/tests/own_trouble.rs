@@ -2,8 +2,8 @@
 //! `HealthGateFailed` and `LauncherActivationFailed` are the classes that quarantine it.
 
 use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::Objection;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::data_policy::DataPolicy;
@@ -36,7 +36,7 @@ fn failure_class(harness: &mut Harness) -> Option<Class> {
 }
 
 fn killed_helper() -> Failure {
-    Objection::Failed(Unknown::failed("the helper was killed")).into()
+    Objection::Failed(DataError::failed("the helper was killed")).into()
 }
 
 #[test]
@@ -94,7 +94,7 @@ fn rollback_cancels_a_comparison_only_once_it_is_overdue() {
 
 #[test]
 fn missing_data_blames_the_release_and_a_failed_helper_does_not() {
-    let unreadable = Objection::Failed(Unknown::unavailable("permission denied"));
+    let unreadable = Objection::Failed(DataError::unavailable("permission denied"));
     for (effect, failure, class) in [
         ("start", killed_helper(), Class::ApplyFailed),
         ("compare_data", unreadable.into(), Class::ApplyFailed),

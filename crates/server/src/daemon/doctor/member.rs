@@ -5,7 +5,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_api::client::{Client, Endpoint, Error as ClientError, Settings};
+use aegis_updates_api::client::{Client, ClientSettings, Endpoint, Error as ClientError};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::node_ref::NodeRef;
@@ -48,7 +48,7 @@ pub(super) fn local_client_with_token(
     if !is_daemon_running(config) {
         return None;
     }
-    let settings = Settings {
+    let settings = ClientSettings {
         endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
         token,
         authority: None,

@@ -192,7 +192,7 @@ async fn start_member(
         addresses: BTreeMap::new(),
         faults: Some(world.network.clone()),
     };
-    let settings = member::Settings {
+    let settings = member::RaftSettings {
         timing: TIMING,
         snapshots: SNAPSHOT_POLICY,
     };

@@ -9,6 +9,7 @@ use std::task::{Context, Poll, Waker};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::Fence;
 use aegis_updates_model::data::layout::{Layout, Storage};
 use aegis_updates_model::data::other_files::{OtherFiles, PATH_PREFIX};
@@ -16,7 +17,6 @@ use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::trial::{Conversion, Files, Trial, TrialOutcome};
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::fence::Terms;
 use aegis_updates_node::data::host::{DataHost, Process, Sampling};
 use aegis_updates_node::data::records::Records;
@@ -181,7 +181,7 @@ impl ModelHost<'_> {
     }
 
     /// Begins an operation, during which a client may write. It may fail, or kill the daemon.
-    fn operate(&mut self) -> Result<(), Unknown> {
+    fn operate(&mut self) -> Result<(), DataError> {
         if self.random.percent(10) {
             self.serve_client();
         }
@@ -194,51 +194,53 @@ impl ModelHost<'_> {
         }
         self.is_killed |= self.has_faults && self.random.between(0, 199) == 0;
         if self.is_killed || self.has_faults && self.random.percent(1) {
-            return Err(Unknown::failed("the helper was killed"));
+            return Err(DataError::failed("the helper was killed"));
         }
         Ok(())
     }
 
     /// Like `operate`, for an operation that needs disk space.
-    fn allocate(&mut self) -> Result<(), Unknown> {
+    fn allocate(&mut self) -> Result<(), DataError> {
         self.operate()?;
         if self.now_ms < self.host.data.disk_full_until_ms {
             let detail = "no space left on device".to_owned();
-            return Err(Unknown::DiskFull { detail });
+            return Err(DataError::DiskFull { detail });
         }
         Ok(())
     }
 
-    fn copy(&self, id: &CopyId) -> Result<&SavedCopy, Unknown> {
+    fn copy(&self, id: &CopyId) -> Result<&SavedCopy, DataError> {
         let copy = self.host.data.copies.get(id);
-        copy.ok_or_else(|| Unknown::failed(format!("there is no copy {id}")))
+        copy.ok_or_else(|| DataError::failed(format!("there is no copy {id}")))
     }
 
-    fn scratch_copy(&self, files: &Files) -> Result<Directory, Unknown> {
+    fn scratch_copy(&self, files: &Files) -> Result<Directory, DataError> {
         Ok(match files {
             Files::Live => self.host.data.files.clone(),
             Files::Copy(id) => self.copy(id)?.files.clone(),
         })
     }
 
-    fn count_once(&mut self) -> Result<Reading, Unknown> {
+    fn count_once(&mut self) -> Result<Reading, DataError> {
         self.operate()?;
         let (data, detail) = (&self.host.data, String::new());
         match &self.host.model.running {
-            None => Err(Unknown::NoResponse { detail }),
-            Some(_) if self.now_ms < data.stalled_until_ms => Err(Unknown::NoResponse { detail }),
+            None => Err(DataError::NoResponse { detail }),
+            Some(_) if self.now_ms < data.stalled_until_ms => Err(DataError::NoResponse { detail }),
             Some(_)
                 if data.meets(Obstacle::CountsFail) || data.meets(Obstacle::BlockedAfterStop) =>
             {
-                Err(Unknown::NoResponse { detail })
+                Err(DataError::NoResponse { detail })
             }
-            Some(process) if !process.is_healthy(self.now_ms) => Err(Unknown::Unhealthy { detail }),
-            Some(_) if !self.config.is_countable => Err(Unknown::NotCountable),
+            Some(process) if !process.is_healthy(self.now_ms) => {
+                Err(DataError::Unhealthy { detail })
+            }
+            Some(_) if !self.config.is_countable => Err(DataError::NotCountable),
             Some(it) if self.config.conduct_of(it.digest).lacks_routes => {
-                Err(Unknown::NotCountable)
+                Err(DataError::NotCountable)
             }
-            Some(_) if !self.config.has_login => Err(Unknown::LoginRequired),
-            Some(_) if self.now_ms < data.login_refused_until_ms => Err(Unknown::LoginRefused),
+            Some(_) if !self.config.has_login => Err(DataError::LoginRequired),
+            Some(_) if self.now_ms < data.login_refused_until_ms => Err(DataError::LoginRefused),
             Some(process) => {
                 let conduct = self.config.conduct_of(process.digest);
                 let mut reading = conduct.count(&data.memory, &data.files, &BTreeSet::new());
@@ -265,17 +267,17 @@ impl DataHost for ModelHost<'_> {
         self.now_ms
     }
 
-    async fn load(&mut self) -> Result<Records, Unknown> {
+    async fn load(&mut self) -> Result<Records, DataError> {
         Ok(self.host.data.records.clone())
     }
 
-    async fn store(&mut self, records: &Records) -> Result<(), Unknown> {
+    async fn store(&mut self, records: &Records) -> Result<(), DataError> {
         self.operate()?;
         self.host.data.records = records.clone();
         Ok(())
     }
 
-    async fn observe_process(&mut self) -> Result<Process, Unknown> {
+    async fn observe_process(&mut self) -> Result<Process, DataError> {
         self.operate()?;
         let installed = Some(self.host.model.installed);
         let process = self.host.model.running.as_ref();
@@ -311,7 +313,7 @@ impl DataHost for ModelHost<'_> {
             .then_some(self.config.is_countable)
     }
 
-    async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
+    async fn count(&mut self, sampling: Sampling) -> Result<Reading, DataError> {
         let first = self.count_once()?;
         let data = &mut self.host.data;
         data.step.is_counted = true;
@@ -327,7 +329,7 @@ impl DataHost for ModelHost<'_> {
         Ok(second)
     }
 
-    async fn memory(&mut self) -> Result<MemoryState, Unknown> {
+    async fn memory(&mut self) -> Result<MemoryState, DataError> {
         self.operate()?;
         Ok(MemoryState {
             run: self.run(),
@@ -349,18 +351,18 @@ impl DataHost for ModelHost<'_> {
         self.host.data.saved_at_ms >= Some(unix_ms)
     }
 
-    async fn torn_models(&mut self, _: Range<u64>) -> Result<BTreeSet<String>, Unknown> {
+    async fn torn_models(&mut self, _: Range<u64>) -> Result<BTreeSet<String>, DataError> {
         self.operate()?;
         Ok(names(&Vec::from_iter(self.host.data.torn.iter().copied())))
     }
 
-    async fn has_secrets(&mut self) -> Result<bool, Unknown> {
+    async fn has_secrets(&mut self) -> Result<bool, DataError> {
         Ok(self.count_once()?.has_records(VAULT))
     }
 
-    async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown> {
+    async fn export(&mut self, mode: ExportMode) -> Result<Exported, DataError> {
         if !self.config.can_export {
-            return Err(Unknown::unavailable("carrying is off"));
+            return Err(DataError::unavailable("carrying is off"));
         }
         self.count_once()?;
         let data = &mut self.host.data;
@@ -375,7 +377,7 @@ impl DataHost for ModelHost<'_> {
         self.operate().map(|()| exported)
     }
 
-    async fn import(&mut self, parts: Export) -> Result<Export, Unknown> {
+    async fn import(&mut self, parts: Export) -> Result<Export, DataError> {
         for (key, value) in self.host.data.export.clone() {
             self.count_once()?;
             let data = &mut self.host.data;
@@ -390,7 +392,7 @@ impl DataHost for ModelHost<'_> {
         Ok(Export { secrets, ..parts })
     }
 
-    async fn delete_export(&mut self) -> Result<(), Unknown> {
+    async fn delete_export(&mut self) -> Result<(), DataError> {
         self.operate()?;
         self.host.data.export.clear();
         Ok(())
@@ -400,18 +402,18 @@ impl DataHost for ModelHost<'_> {
         Vec::new()
     }
 
-    async fn check_write_store(&mut self) -> Result<(), Unknown> {
+    async fn check_write_store(&mut self) -> Result<(), DataError> {
         self.operate()
     }
 
-    async fn try_fence(&mut self) -> Result<(), Unknown> {
+    async fn try_fence(&mut self) -> Result<(), DataError> {
         match self.host.data.listener.is_blocked() && self.host.model.running.is_some() {
-            true => Err(Unknown::unavailable("the firewall blocks the daemon")),
+            true => Err(DataError::unavailable("the firewall blocks the daemon")),
             false => Ok(()),
         }
     }
 
-    async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
+    async fn shut_out_clients(&mut self) -> Result<(), DataError> {
         self.operate()?;
         if self.config.can_refuse_clients {
             self.begin_long_request();
@@ -431,20 +433,20 @@ impl DataHost for ModelHost<'_> {
         self.host.data.fence.clone()
     }
 
-    async fn trial(&mut self, _: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
+    async fn trial(&mut self, _: &DataTask, trial: &Trial) -> Result<TrialOutcome, DataError> {
         let allocated = self.allocate();
         self.host.data.step.has_last_trial_failed = allocated.is_err();
         allocated?;
         self.host.data.step.has_run_trial = true;
         if !self.config.is_countable {
-            return Err(Unknown::NotCountable);
+            return Err(DataError::NotCountable);
         }
         let mut files = self.scratch_copy(&trial.files)?;
         let mut outcome = TrialOutcome::default();
         for &binary in &trial.binaries {
             let conduct = self.config.conduct_of(binary);
             if conduct.lacks_routes {
-                return Err(Unknown::NotCountable);
+                return Err(DataError::NotCountable);
             }
             let content = conduct.start(&mut files, true);
             let mut reading = conduct.count(&content, &files, &trial.digests);
@@ -466,10 +468,10 @@ impl DataHost for ModelHost<'_> {
         _: &DataTask,
         conversion: &Conversion,
         source: Option<&Trial>,
-    ) -> Result<Reading, Unknown> {
+    ) -> Result<Reading, DataError> {
         self.allocate()?;
         if !self.config.can_convert {
-            return Err(Unknown::NotCountable);
+            return Err(DataError::NotCountable);
         }
         let (conduct, content, files) = if let Some(trial) = source {
             let conduct = self.config.conduct_of(trial.binaries[0]);
@@ -504,17 +506,17 @@ impl DataHost for ModelHost<'_> {
         Ok(conduct.count(&content, &files, &names(&[CONVERTED_MODEL])))
     }
 
-    async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {
+    async fn copies(&mut self) -> Result<Vec<CopyInfo>, DataError> {
         self.operate()?;
         let copies = self.host.data.copies.values();
         Ok(copies.map(|copy| copy.info.clone()).collect())
     }
 
-    async fn check_room(&mut self, _: u64) -> Result<(), Unknown> {
+    async fn check_room(&mut self, _: u64) -> Result<(), DataError> {
         self.allocate()
     }
 
-    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown> {
+    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), DataError> {
         if self.host.data.copies.contains_key(id) {
             return Ok(());
         }
@@ -536,7 +538,7 @@ impl DataHost for ModelHost<'_> {
         self.operate()
     }
 
-    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
+    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, DataError> {
         self.operate()?;
         let (saved, live) = (&self.copy(copy)?.files, &self.host.data.files);
         let changed = self
@@ -546,7 +548,7 @@ impl DataHost for ModelHost<'_> {
         Ok(changed.map(|(_, model)| model.to_owned()).collect())
     }
 
-    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, Unknown> {
+    async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, DataError> {
         if !self.config.conduct.values().any(|it| it.has_other_files()) {
             return Ok(OtherFiles::new());
         }
@@ -562,7 +564,7 @@ impl DataHost for ModelHost<'_> {
         &mut self,
         copy: &CopyId,
         models: Option<&BTreeSet<String>>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         self.allocate()?;
         self.host.model.locked = true;
         let copy = self.copy(copy)?.clone();
@@ -599,7 +601,7 @@ impl DataHost for ModelHost<'_> {
         Ok(())
     }
 
-    async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown> {
+    async fn delete(&mut self, copy: &CopyId) -> Result<(), DataError> {
         self.operate()?;
         self.host.data.delete_copy(copy);
         Ok(())

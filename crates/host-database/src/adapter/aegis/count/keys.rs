@@ -1,8 +1,8 @@
 //! Counts the keys. Those with a TTL are counted apart, so that any two counts can be compared.
 
 use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Count, Expiring, Reading};
-use aegis_updates_model::data::unknown::Unknown;
 use serde_json::Value;
 
 use super::models::KEYS;
@@ -39,11 +39,11 @@ impl Aegis {
         &self,
         survey: &Survey,
         reading: &mut Reading,
-    ) -> Result<Count, Unknown> {
+    ) -> Result<Count, DataError> {
         let (model, mut keys) = (KEYS.name.to_owned(), Keys::default());
         match self.total_keys().await {
             Ok(total) if survey.has_only_permanent_keys || total == 0 => keys.permanent = total,
-            Ok(_) | Err(Unknown::NotCountable) => {
+            Ok(_) | Err(DataError::NotCountable) => {
                 let mut listed = self.fold_listed(KEYS, &model, Keys::add).await?;
                 keys = listed.remove(&model).unwrap_or_default();
             }
@@ -55,7 +55,7 @@ impl Aegis {
     }
 
     /// Includes the keys that have a TTL.
-    pub(crate) async fn total_keys(&self) -> Result<u64, Unknown> {
+    pub(crate) async fn total_keys(&self) -> Result<u64, DataError> {
         Ok(self.count_model(&KEYS).await?.values().sum())
     }
 }

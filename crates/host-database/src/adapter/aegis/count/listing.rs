@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::Fingerprint;
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
@@ -64,7 +64,7 @@ fn selector(model: &str) -> Option<fn(&mut Value) -> bool> {
 
 impl Aegis {
     /// Counts the records of the item `name`, or of a whole model by its name.
-    pub(crate) async fn count_listed(&self, model: Model, name: &str) -> Result<Items, Unknown> {
+    pub(crate) async fn count_listed(&self, model: Model, name: &str) -> Result<Items, DataError> {
         match selector(model.name) {
             Some(select) => {
                 let add =
@@ -84,9 +84,9 @@ impl Aegis {
         model: Model,
         name: &str,
         add: impl Fn(&mut S, T) + Send + 'static,
-    ) -> Result<BTreeMap<String, S>, Unknown> {
+    ) -> Result<BTreeMap<String, S>, DataError> {
         let listing = model.counter().listing.as_ref();
-        let listing = listing.ok_or(Unknown::NotCountable)?;
+        let listing = listing.ok_or(DataError::NotCountable)?;
         let arrays = Vec::from_iter(listing.records.keys().map(|it| (it.clone(), S::default())));
         let page = self.fold_page(request(listing, name, None), arrays, add);
         Ok(by_item(name, page.await?).collect())
@@ -98,7 +98,7 @@ impl Aegis {
         model: &str,
         listing: &Listing,
         name: &str,
-    ) -> Result<BTreeMap<String, Listed>, Unknown> {
+    ) -> Result<BTreeMap<String, Listed>, DataError> {
         let select = selector(model);
         let add = move |all: &mut Hashing, mut record: Value| {
             match select.is_none_or(|select| select(&mut record)) {
@@ -141,7 +141,7 @@ impl Aegis {
         (url, body): (String, Option<Value>),
         arrays: Arrays<S>,
         add: impl Fn(&mut S, T) + Send + 'static,
-    ) -> Result<Arrays<S>, Unknown> {
+    ) -> Result<Arrays<S>, DataError> {
         let response = self.send_streaming(&url, body.as_ref()).await;
         let response = response.map_err(|error| self.unknown_for_route(error))?;
         json_stream::fold_all(response, arrays, add).await

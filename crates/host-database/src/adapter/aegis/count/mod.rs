@@ -18,8 +18,8 @@ mod tests;
 use std::collections::BTreeSet;
 
 use aegis_updates_model::data::carry::SETTINGS;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Count, Items, Reading};
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_model::plans::findings::LOGINS;
 use futures_util::future::join_all;
 use reqwest::Method;
@@ -107,11 +107,11 @@ impl Aegis {
     pub async fn count(
         &self,
         context: &Context,
-        survey: impl Future<Output = Result<Option<Survey>, Unknown>>,
-    ) -> Result<(Reading, Survey), Unknown> {
+        survey: impl Future<Output = Result<Option<Survey>, DataError>>,
+    ) -> Result<(Reading, Survey), DataError> {
         // This request goes first, so that only one logs in.
         match self.probe_count().await {
-            Ok(()) | Err(Unknown::BadResponse { .. }) => {}
+            Ok(()) | Err(DataError::BadResponse { .. }) => {}
             Err(why) => return Err(why),
         }
         let graph = async {
@@ -130,7 +130,7 @@ impl Aegis {
             let survey = survey.await?.unwrap_or_else(Survey::in_memory);
             context.wait_if_early().await;
             let reading = self.count_surveyed(&survey, context).await?;
-            Ok::<_, Unknown>((reading, survey))
+            Ok::<_, DataError>((reading, survey))
         };
         let (others, graph, vault) = tokio::join!(others, graph, vault);
         let (mut reading, survey) = others?;
@@ -151,7 +151,11 @@ impl Aegis {
     }
 
     /// Counts all stored models but the graph, concurrently.
-    async fn count_surveyed(&self, survey: &Survey, context: &Context) -> Result<Reading, Unknown> {
+    async fn count_surveyed(
+        &self,
+        survey: &Survey,
+        context: &Context,
+    ) -> Result<Reading, DataError> {
         let mut models = self.models();
         models.retain(|name, _| ![GRAPH.name, SERIES.name].contains(name));
         let counts = models
@@ -171,7 +175,7 @@ impl Aegis {
         counter: &Counter,
         survey: &Survey,
         context: &Context,
-    ) -> Result<Reading, Unknown> {
+    ) -> Result<Reading, DataError> {
         let mut reading = Reading::default();
         let count = match name {
             _ if name == SQL.name => self.count_rows(survey, context, &mut reading).await,
@@ -192,17 +196,17 @@ impl Aegis {
 
     /// Checks that the server can be counted, which usually takes one cheap request. It cannot only if
     /// it has no model's route.
-    pub async fn probe_count(&self) -> Result<(), Unknown> {
+    pub async fn probe_count(&self) -> Result<(), DataError> {
         let mut models = Vec::from_iter(self.models());
         // The graph's route returns all its records.
         models.sort_by_key(|(name, _)| (*name != DOCUMENTS.name, *name == GRAPH.name));
         for (_, counter) in models {
             match self.get(&self.settings.address, &counter.url).await {
-                Err(Unknown::NotCountable) => {}
+                Err(DataError::NotCountable) => {}
                 response => return response.map(drop),
             }
         }
-        Err(Unknown::NotCountable)
+        Err(DataError::NotCountable)
     }
 
     /// Whether peers can replicate to this server, or `None` if it does not say. They use plain HTTP
@@ -225,7 +229,7 @@ impl Aegis {
         if self.scheme != "http" || status.is_ok_and(|it| matches!(it.as_u16(), 401 | 403)) {
             return true;
         }
-        let has_records = |items: Result<Items, Unknown>| {
+        let has_records = |items: Result<Items, DataError>| {
             items.is_ok_and(|it| it.values().any(|count| *count > 0))
         };
         let mut models = self.models();
@@ -253,7 +257,7 @@ impl Aegis {
         let shield = self.read_shield().await;
         let loses_shield = match &shield {
             Ok(shield) => !is_carried && !shield.is_default(),
-            Err(why) => *why != Unknown::NotCountable && !why.is_interruption(),
+            Err(why) => *why != DataError::NotCountable && !why.is_interruption(),
         };
         let has_users = self
             .anonymous_status("/api/v1/vault/status")
@@ -295,21 +299,21 @@ impl Aegis {
         ])
     }
 
-    pub async fn count_documents(&self) -> Result<Items, Unknown> {
+    pub async fn count_documents(&self) -> Result<Items, DataError> {
         self.count_model(&DOCUMENTS).await
     }
 
-    pub(super) async fn count_model(&self, model: &Model) -> Result<Items, Unknown> {
+    pub(super) async fn count_model(&self, model: &Model) -> Result<Items, DataError> {
         self.count_at(&self.settings.address, *model).await
     }
 
-    async fn count_at(&self, address: &str, model: Model) -> Result<Items, Unknown> {
+    async fn count_at(&self, address: &str, model: Model) -> Result<Items, DataError> {
         let get = |url: String| async move { self.get(address, &url).await };
         model.counter().count(model.name, get).await
     }
 
     /// If the login's role may not use the route, only this model goes uncounted.
-    async fn count_added(&self, model: &str, counter: &Counter) -> Result<Items, Unknown> {
+    async fn count_added(&self, model: &str, counter: &Counter) -> Result<Items, DataError> {
         let get = |url: String| async move { self.call(Method::GET, &url, None).await };
         counter.count(model, get).await
     }
@@ -319,7 +323,7 @@ impl Aegis {
         survey: &Survey,
         context: &Context,
         reading: &mut Reading,
-    ) -> Result<Count, Unknown> {
+    ) -> Result<Count, DataError> {
         let mut items = self.count_model(&SQL).await?;
         let (others, unread) = self.count_other_databases(survey, context).await?;
         items.extend(others);
@@ -336,7 +340,7 @@ impl Aegis {
     }
 
     /// Aegis cannot serialize a custom purpose, and then saves no consent records at all.
-    async fn count_consent(&self, reading: &mut Reading) -> Result<Count, Unknown> {
+    async fn count_consent(&self, reading: &mut Reading) -> Result<Count, DataError> {
         let totals = self.call(Method::GET, CONSENT.url(), None).await?;
         let mut items = Items::new();
         for (item, pointer) in [
@@ -362,12 +366,12 @@ impl Aegis {
 fn record(
     reading: &mut Reading,
     model: &str,
-    count: Result<Count, Unknown>,
-) -> Result<(), Unknown> {
+    count: Result<Count, DataError>,
+) -> Result<(), DataError> {
     let count = match count {
         Ok(count) => count,
-        Err(Unknown::NotCountable) => return Ok(()),
-        Err(why @ Unknown::BadResponse { .. }) => Count::Refused(why),
+        Err(DataError::NotCountable) => return Ok(()),
+        Err(why @ DataError::BadResponse { .. }) => Count::Refused(why),
         Err(why) => return Err(why),
     };
     reading.models.insert(model.to_owned(), count);

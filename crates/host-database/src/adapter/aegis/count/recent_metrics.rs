@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use serde::Deserialize;
 
 use crate::adapter::{Aegis, json_stream};
@@ -31,7 +31,7 @@ struct Activity {
 impl Aegis {
     /// Returns the names that may be metrics with points. If the server refuses its log, those are only
     /// the remembered ones. The result is never complete.
-    pub(super) async fn find_recent_metrics(&self) -> Result<BTreeSet<String>, Unknown> {
+    pub(super) async fn find_recent_metrics(&self) -> Result<BTreeSet<String>, DataError> {
         let add = |names: &mut BTreeSet<String>, activity: Activity| {
             let metric = PREFIXES.map(|it| activity.description.strip_prefix(it));
             names.extend(metric.into_iter().flatten().map(str::to_owned));

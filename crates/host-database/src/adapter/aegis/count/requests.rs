@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 
@@ -33,7 +33,7 @@ pub fn next_forwarded_for() -> String {
 }
 
 impl Aegis {
-    pub(super) async fn get(&self, address: &str, path: &str) -> Result<Value, Unknown> {
+    pub(super) async fn get(&self, address: &str, path: &str) -> Result<Value, DataError> {
         let response = self
             .send_with(Method::GET, address, path, with_count_options)
             .await;
@@ -47,7 +47,7 @@ impl Aegis {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Value, Unknown> {
+    ) -> Result<Value, DataError> {
         let endpoint = self.endpoint(&self.settings.address);
         self.call_at(&endpoint, method, path, body).await
     }
@@ -58,7 +58,7 @@ impl Aegis {
         method: Method,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<Value, Unknown> {
+    ) -> Result<Value, DataError> {
         let customize = |request| match body {
             Some(body) => with_count_options(request).json(body),
             None => with_count_options(request),
@@ -75,7 +75,7 @@ impl Aegis {
     }
 
     /// Sends a GET, or a POST of `body`, whose response may have any size.
-    pub async fn stream(&self, path: &str, body: Option<&Value>) -> Result<Response, Unknown> {
+    pub async fn stream(&self, path: &str, body: Option<&Value>) -> Result<Response, DataError> {
         let response = self.send_streaming(path, body).await;
         response.map_err(|error| self.unknown(error))
     }
@@ -85,20 +85,20 @@ impl Aegis {
         &self,
         endpoint: &Endpoint,
         path: &str,
-    ) -> Result<Response, Unknown> {
+    ) -> Result<Response, DataError> {
         let response = self.stream_from(endpoint.clone(), path, None).await;
         response.map_err(|error| self.unknown(error))
     }
 
     /// Like `unknown`, for a route that the role of a working login may be unable to use.
-    pub(super) fn unknown_for_route(&self, error: Error) -> Unknown {
+    pub(super) fn unknown_for_route(&self, error: Error) -> DataError {
         match error {
             Error::UnexpectedStatus { status: 403, .. } => bad_response(error.to_string()),
             error => self.unknown(error),
         }
     }
 
-    pub(super) fn unknown(&self, error: Error) -> Unknown {
+    pub(super) fn unknown(&self, error: Error) -> DataError {
         error.into_unknown(self.login.has_credentials())
     }
 
@@ -188,8 +188,8 @@ pub(crate) fn with_count_options(request: RequestBuilder) -> RequestBuilder {
         .timeout(COUNT_TIMEOUT)
 }
 
-pub(crate) const fn bad_response(detail: String) -> Unknown {
-    Unknown::BadResponse { detail }
+pub(crate) const fn bad_response(detail: String) -> DataError {
+    DataError::BadResponse { detail }
 }
 
 /// Percent-encodes a URL path segment.

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::Fingerprint;
 use aegis_updates_model::data::reading::{Count, Items, Reading};
-use aegis_updates_model::data::unknown::Unknown;
 use futures_util::future::try_join_all;
 use reqwest::{Method, Response};
 use serde::Deserialize;
@@ -55,7 +55,7 @@ impl Aegis {
         survey: &Survey,
         context: &Context,
         reading: &mut Reading,
-    ) -> Result<Count, Unknown> {
+    ) -> Result<Count, DataError> {
         let stored = survey
             .series
             .as_ref()
@@ -126,7 +126,7 @@ impl Aegis {
         &self,
         name: &str,
         until_unix_ms: u64,
-    ) -> Result<Fingerprint, Unknown> {
+    ) -> Result<Fingerprint, DataError> {
         let until = until_unix_ms / 1000;
         let window = until.saturating_sub(WINDOW_SECONDS)..until;
         let period = window.clone();
@@ -147,7 +147,7 @@ impl Aegis {
             .await
     }
 
-    async fn registered_metrics(&self) -> Result<BTreeSet<String>, Unknown> {
+    async fn registered_metrics(&self) -> Result<BTreeSet<String>, DataError> {
         let Value::Array(metrics) = self.call(Method::GET, SERIES.url(), None).await? else {
             return Err(bad_response(
                 "the response does not list metrics".to_owned(),
@@ -160,7 +160,7 @@ impl Aegis {
             .collect())
     }
 
-    async fn span(&self, name: &str, unix_ms: u64) -> Result<Span, Unknown> {
+    async fn span(&self, name: &str, unix_ms: u64) -> Result<Span, DataError> {
         let empty = Span {
             count: 0,
             recent: 0,
@@ -191,7 +191,7 @@ impl Aegis {
         period: Range<u64>,
         mut state: S,
         add: impl Fn(&mut S, T, &Range<u64>) + Clone + Send + 'static,
-    ) -> Result<S, Unknown> {
+    ) -> Result<S, DataError> {
         let mut parts = vec![None];
         while let Some(part) = parts.pop() {
             if let Some(response) = self.query_metric(name, part.as_ref()).await? {
@@ -217,7 +217,7 @@ impl Aegis {
         &self,
         name: &str,
         seconds: Option<&Range<u64>>,
-    ) -> Result<Option<Response>, Unknown> {
+    ) -> Result<Option<Response>, DataError> {
         let query = match seconds {
             Some(Range { start, end }) => json!({ "metric": name, "start": start, "end": end }),
             None => json!({ "metric": name }),
@@ -231,7 +231,7 @@ impl Aegis {
             // The metrics have been listed, so the server is only short of slots for queries.
             Err(error @ Error::UnexpectedStatus { status: 503, .. }) => {
                 let detail = error.to_string();
-                Err(Unknown::NoResponse { detail })
+                Err(DataError::NoResponse { detail })
             }
             Err(error) => Err(self.unknown(error)),
         }
@@ -239,7 +239,7 @@ impl Aegis {
 
     /// Whether the binary has the route that recompresses blocks, and therefore reads them. No query
     /// shows that for a block older than 24 hours. The route accepts only POST, so nothing changes.
-    async fn can_recompress(&self) -> Result<bool, Unknown> {
+    async fn can_recompress(&self) -> Result<bool, DataError> {
         match self.send_streaming("/api/v1/admin/compress", None).await {
             Ok(_)
             | Err(Error::UnexpectedStatus {

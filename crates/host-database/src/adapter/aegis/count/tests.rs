@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::listing::PAGE_RECORDS;
 use super::*;
-use crate::adapter::aegis::Settings;
+use crate::adapter::aegis::AegisSettings;
 use crate::adapter::{Adapter, RejoinEvidence};
 use crate::copies::DataDir;
 
@@ -19,7 +19,7 @@ fn fixed(response: Value) -> MethodRouter {
 
 async fn serve(routes: Vec<(&str, MethodRouter)>) -> Aegis {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let settings = Settings {
+    let settings = AegisSettings {
         address: listener.local_addr().unwrap().to_string(),
         node_id: "db1".to_owned(),
         advertised: None,
@@ -37,7 +37,7 @@ async fn serve(routes: Vec<(&str, MethodRouter)>) -> Aegis {
 }
 
 /// Counts a server whose data directory has one compressed file.
-async fn count(aegis: Aegis, file: &str) -> Result<Reading, Unknown> {
+async fn count(aegis: Aegis, file: &str) -> Result<Reading, DataError> {
     let (adapter, directory) = (Adapter::Aegis(aegis), tempfile::tempdir().unwrap());
     std::fs::write(directory.path().join(file), "NCZL").unwrap();
     let survey = adapter.survey(&DataDir::open(directory.path(), None).unwrap());
@@ -72,7 +72,7 @@ async fn missing_route_affects_only_its_model() {
     assert_eq!(reading.uncounted(), ["geo"]);
 
     let without_routes = serve(Vec::new()).await.probe_count().await;
-    assert_eq!(without_routes, Err(Unknown::NotCountable));
+    assert_eq!(without_routes, Err(DataError::NotCountable));
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::io::BufReader;
 use std::path::Path;
 
 use aegis_updates_host_os::storage::files::io_failure;
-use aegis_updates_model::data::unknown::Unknown;
+use aegis_updates_model::data::error::DataError;
 use serde_json::{Map, Value};
 
 use crate::adapter::aegis::survey::has_users;
@@ -25,7 +25,7 @@ impl Aegis {
         &self,
         scratch: &DataDir,
         environment: &mut BTreeMap<String, String>,
-    ) -> Result<(), Unknown> {
+    ) -> Result<(), DataError> {
         // A trial lists every table, and is its server's only client.
         environment.insert("AEGIS_RATE_LIMIT_PER_MINUTE".to_owned(), "0".to_owned());
         // A server without users behaves differently, and the trial must show that.

@@ -22,7 +22,7 @@ pub(super) use self::refusal::reports_refusal;
 use aegis_updates_host_os::system::mutex::MutexExt as _;
 
 use super::output::Output;
-use super::{Connection, Endpoint, Environment, Settings};
+use super::{Connection, Endpoint, Environment, HttpSettings};
 use crate::adapter::aegis::Credentials;
 use crate::adapter::ca_file::{CaFile, Server};
 use crate::adapter::reloaded::Read;
@@ -45,7 +45,7 @@ enum Trust {
 
 impl Access {
     /// Reads and validates the certificates. Blocking.
-    pub fn open(settings: &Settings, connection: &Connection) -> Result<Self, Error> {
+    pub fn open(settings: &HttpSettings, connection: &Connection) -> Result<Self, Error> {
         let certificate = settings.client_certificate.clone();
         let trust = match &connection.ca_file {
             Some(path) => {

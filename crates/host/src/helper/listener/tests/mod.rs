@@ -61,7 +61,7 @@ fn standby_and_hold_store_writes_behind_a_firewall() {
         ]) {
             println!("{address} on {bind}");
             let address: IpAddr = address.parse().unwrap();
-            crash_and_restart(Settings {
+            crash_and_restart(ListenerSettings {
                 database: (address, port).into(),
                 bind: bind.parse().unwrap(),
                 peers: [address].into(),
@@ -100,7 +100,7 @@ fn replay_continues_in_order_when_its_address_is_rate_limited() {
                 .with_state(applied.clone());
             let service = routes.into_make_service_with_connect_info::<SocketAddr>();
             tokio::spawn(axum::serve(socket, service).into_future());
-            let settings = Settings {
+            let settings = ListenerSettings {
                 database,
                 bind: database.ip(),
                 peers: [database.ip()].into(),
@@ -121,7 +121,7 @@ fn replay_continues_in_order_when_its_address_is_rate_limited() {
     });
 }
 
-async fn crash_and_restart(settings: Settings) {
+async fn crash_and_restart(settings: ListenerSettings) {
     let (node, applied) = (Fixture::start(&settings).await, Applied::default());
     let control = &node.control;
     let write = async |sequence| assert!(send(settings.database, format!("[0,{sequence}]")).await);
@@ -192,7 +192,7 @@ fn request_that_outlives_its_reset_is_reported_until_the_fence_ends() {
     isolate(async {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let database = socket.local_addr().unwrap();
-        let settings = Settings {
+        let settings = ListenerSettings {
             database,
             bind: database.ip(),
             peers: BTreeSet::new(),
@@ -243,9 +243,9 @@ fn expired_lease_ends_the_hold_and_the_standby() {
 }
 
 /// Returns settings under which the test's connections come from a peer's address.
-fn local_peer(port: u16) -> Settings {
+fn local_peer(port: u16) -> ListenerSettings {
     let address = IpAddr::from(Ipv4Addr::LOCALHOST);
-    Settings {
+    ListenerSettings {
         database: (address, port).into(),
         bind: address,
         peers: [address].into(),
@@ -262,7 +262,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    async fn start(settings: &Settings) -> Self {
+    async fn start(settings: &ListenerSettings) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let control = Control::new(directory.path());
         control.set_wanted(true).unwrap();
@@ -283,12 +283,12 @@ impl Fixture {
 /// connections are those of clients.
 async fn upload_server(
     stop: CancellationToken,
-) -> (Settings, tokio::task::JoinHandle<io::Result<()>>) {
+) -> (ListenerSettings, tokio::task::JoinHandle<io::Result<()>>) {
     let socket = TcpListener::bind("[::]:9090").await.unwrap();
     let routes = Router::new()
         .route("/health", get(async || {}))
         .route("/", post(async |_: String| {}));
-    let settings = Settings {
+    let settings = ListenerSettings {
         database: (Ipv4Addr::LOCALHOST, 9090).into(),
         bind: socket.local_addr().unwrap().ip(),
         peers: [[127, 0, 0, 9].into()].into(),
@@ -357,7 +357,11 @@ fn isolate(body: impl Future<Output = ()>) {
 }
 
 /// Runs one listener from start to end, and `work` while its rules are in place.
-async fn behind_fence(settings: &Settings, directory: &Path, work: impl Future<Output = ()>) {
+async fn behind_fence(
+    settings: &ListenerSettings,
+    directory: &Path,
+    work: impl Future<Output = ()>,
+) {
     let control = Control::new(directory);
     control.hold().unwrap();
     let release = async {
@@ -412,7 +416,7 @@ async fn cycle_listener() {
 
     let directory = tempfile::tempdir().unwrap();
     let control = Control::new(directory.path());
-    let settings = Settings {
+    let settings = ListenerSettings {
         database,
         bind: database.ip(),
         peers: [Ipv4Addr::LOCALHOST.into()].into(),

@@ -11,7 +11,7 @@ type Received = Arc<Mutex<Vec<usize>>>;
 /// Starts a database and a held listener. `adjust` gets the address of the test's connections.
 async fn held(
     address: &str,
-    adjust: impl Fn(&mut Settings, IpAddr),
+    adjust: impl Fn(&mut ListenerSettings, IpAddr),
 ) -> (Fixture, SocketAddr, Received) {
     let (address, received): (IpAddr, _) = (address.parse().unwrap(), Received::default());
     let record = async |State(received): State<Received>, body: Bytes| {
@@ -21,7 +21,7 @@ async fn held(
         .route("/", get(record).post(record))
         .layer(DefaultBodyLimit::disable());
     let port = start_database(address, routes.with_state(received.clone())).await;
-    let mut settings = Settings {
+    let mut settings = ListenerSettings {
         database: (address, port).into(),
         bind: address,
         peers: BTreeSet::new(),
@@ -35,7 +35,7 @@ async fn held(
     (node, settings.database, received)
 }
 
-fn as_peer(settings: &mut Settings, address: IpAddr) {
+fn as_peer(settings: &mut ListenerSettings, address: IpAddr) {
     settings.peers.insert(address);
 }
 

@@ -1,9 +1,9 @@
 //! Fingerprints the SQL tables in a trial.
 
 use aegis_updates_host_os::storage::files::io_failure;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::{Content, Fingerprint};
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use serde_json::Value;
 
 use super::query::Rows;
@@ -20,7 +20,7 @@ impl Aegis {
         items: &Items,
         data: &DataDir,
         survey: &Survey,
-    ) -> Result<Content, Unknown> {
+    ) -> Result<Content, DataError> {
         let mut content = describe_databases(items, survey);
         for (item, count) in items {
             match self.fingerprint_table(item, *count, data).await {
@@ -40,7 +40,7 @@ impl Aegis {
         item: &str,
         count: u64,
         data: &DataDir,
-    ) -> Result<Option<Fingerprint>, Unknown> {
+    ) -> Result<Option<Fingerprint>, DataError> {
         let (database, table) = split(item);
         let Rows::Listed(rows) = self.select("*", database, table, 0).await? else {
             return Ok(None);

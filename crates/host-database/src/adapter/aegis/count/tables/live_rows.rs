@@ -5,8 +5,8 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use aegis_updates_node::data::row_gaps::Tables;
 use serde_json::json;
 
@@ -40,7 +40,7 @@ impl<'a> RowCounter<'a> {
     }
 
     /// Returns each table's stored rows, which include deleted ones. It takes one cheap request.
-    pub async fn list(&self) -> Result<Items, Unknown> {
+    pub async fn list(&self) -> Result<Items, DataError> {
         self.aegis.count_at(self.address, SQL).await
     }
 
@@ -64,13 +64,13 @@ impl<'a> RowCounter<'a> {
             let counts = self.count_together(batch).await;
             for (index, table) in batch.iter().enumerate() {
                 let count = counts.as_ref().map(|it| it[index]);
-                tables.insert((*table).clone(), count.map_err(Unknown::clone));
+                tables.insert((*table).clone(), count.map_err(DataError::clone));
             }
         }
         tables
     }
 
-    async fn count_together(&self, tables: &[&String]) -> Result<Vec<u64>, Unknown> {
+    async fn count_together(&self, tables: &[&String]) -> Result<Vec<u64>, DataError> {
         let select = |(index, table)| format!("SELECT {index} FROM {table}");
         let sql = Vec::from_iter(tables.iter().enumerate().map(select)).join(" UNION ALL ");
         let counts = self.query(&sql, tables.len()).await?;
@@ -81,7 +81,7 @@ impl<'a> RowCounter<'a> {
     }
 
     /// Searches for the page on which the table ends, starting at the last stored row.
-    async fn count_alone(&self, table: &str, stored: u64) -> Result<u64, Unknown> {
+    async fn count_alone(&self, table: &str, stored: u64) -> Result<u64, DataError> {
         let mut at_least = 0;
         let mut at_most = stored;
         let mut offset = stored - 1;
@@ -97,7 +97,7 @@ impl<'a> RowCounter<'a> {
     }
 
     /// Runs a query whose rows each hold a number below `numbers`, and counts the rows of each number.
-    async fn query(&self, sql: &str, numbers: usize) -> Result<Vec<u64>, Unknown> {
+    async fn query(&self, sql: &str, numbers: usize) -> Result<Vec<u64>, DataError> {
         if self.queries.fetch_add(1, Ordering::Relaxed) >= QUERIES_MAX {
             let detail = format!("the comparison is limited to {QUERIES_MAX} queries per node");
             return Err(bad_response(detail));

@@ -12,9 +12,9 @@ mod tests;
 
 use std::collections::BTreeSet;
 
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::Content;
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 
 use self::query::Rows;
 use super::{Context, Server};
@@ -64,7 +64,11 @@ fn source(file: &Stored<Database>, server: Server, saved_unix_ms: u64, is_known:
 }
 
 /// Whether the process has skipped a file for which no table was counted.
-fn is_unread(file: &Stored<Database>, survey: &Survey, context: &Context) -> Result<bool, Unknown> {
+fn is_unread(
+    file: &Stored<Database>,
+    survey: &Survey,
+    context: &Context,
+) -> Result<bool, DataError> {
     match (&file.content, context.server) {
         (Some(database), _) => Ok(!database.rows.is_empty()),
         (
@@ -74,9 +78,11 @@ fn is_unread(file: &Stored<Database>, survey: &Survey, context: &Context) -> Res
             },
         ) if file.is_opaque() => {
             let is_loaded = survey.is_loaded(file, started_unix_ms, context.unix_ms);
-            is_loaded.map(|it| !it).ok_or_else(|| Unknown::NoResponse {
-                detail: "its first save is still running".to_owned(),
-            })
+            is_loaded
+                .map(|it| !it)
+                .ok_or_else(|| DataError::NoResponse {
+                    detail: "its first save is still running".to_owned(),
+                })
         }
         (None, _) => Ok(true),
     }
@@ -88,7 +94,7 @@ impl Aegis {
         &self,
         survey: &Survey,
         context: &Context,
-    ) -> Result<(Items, BTreeSet<String>), Unknown> {
+    ) -> Result<(Items, BTreeSet<String>), DataError> {
         let (mut items, mut unread) = (Items::new(), BTreeSet::new());
         for (database, file) in &survey.databases {
             let mut names = context.known.tables_of(database);
@@ -124,7 +130,7 @@ impl Aegis {
     pub(super) async fn fingerprint_equal_counts(
         &self,
         items: &Items,
-    ) -> Result<Option<Content>, Unknown> {
+    ) -> Result<Option<Content>, DataError> {
         let mut tables = Vec::from_iter(items.iter().map(|(item, count)| (*count, item.clone())));
         tables.retain(|(count, item)| *count > 0 && split(item).0 == DEFAULT_DATABASE);
         tables.sort();
@@ -155,7 +161,7 @@ impl Aegis {
         database: &str,
         names: BTreeSet<String>,
         stored: &Items,
-    ) -> Result<Items, Unknown> {
+    ) -> Result<Items, DataError> {
         let mut tables = Items::new();
         let not_stored = Vec::from_iter(names.iter().filter(|it| !stored.contains_key(*it)));
         for batch in not_stored.chunks(UNION_TABLES_MAX) {

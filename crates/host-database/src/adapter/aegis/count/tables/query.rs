@@ -3,8 +3,8 @@
 //! A server that ignores `X-Forwarded-For` allows 100 queries a minute, so each further one keeps a
 //! drained node out of rotation for 0.6 s.
 
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
-use aegis_updates_model::data::unknown::Unknown;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -35,7 +35,7 @@ impl Aegis {
         database: &str,
         table: &str,
         skipped: u64,
-    ) -> Result<Rows, Unknown> {
+    ) -> Result<Rows, DataError> {
         if !is_identifier(table) {
             return Ok(Rows::Unaddressable);
         }
@@ -69,7 +69,7 @@ impl Aegis {
         &self,
         database: &str,
         table: &str,
-    ) -> Result<Option<Rows>, Unknown> {
+    ) -> Result<Option<Rows>, DataError> {
         if !is_identifier(table) {
             return Ok(Some(Rows::Unaddressable));
         }
@@ -88,7 +88,7 @@ impl Aegis {
         &self,
         database: &str,
         tables: &[&String],
-    ) -> Result<Items, Unknown> {
+    ) -> Result<Items, DataError> {
         let tables = Vec::from_iter(
             tables
                 .iter()
@@ -122,7 +122,7 @@ impl Aegis {
 
     /// Finds out whether the table is the reason why a query has failed. The route for queries hides
     /// the reason, and that of the query builder does not.
-    async fn diagnose(&self, database: &str, table: &str) -> Result<Option<Rows>, Unknown> {
+    async fn diagnose(&self, database: &str, table: &str) -> Result<Option<Rows>, DataError> {
         let query =
             json!({ "query": format!("SELECT 1 FROM {table} LIMIT 1"), "database": database });
         let response = match self.call(Method::POST, BUILDER_PATH, Some(&query)).await {

@@ -13,7 +13,7 @@ use serde_json::json;
 use super::query::{BUILDER_PATH, QUERY_PATH};
 use super::*;
 use crate::adapter::RejoinEvidence;
-use crate::adapter::aegis::Settings;
+use crate::adapter::aegis::AegisSettings;
 use crate::adapter::aegis::count::KnownItems;
 use crate::adapter::aegis::survey::series::SERIES_FILE;
 use crate::copies::DataDir;
@@ -38,7 +38,7 @@ async fn server(refused: usize) -> (Aegis, Arc<AtomicUsize>) {
         .route(QUERY_PATH, post(query))
         .route(BUILDER_PATH, post(builder));
     let socket = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let settings = Settings {
+    let settings = AegisSettings {
         address: socket.local_addr().unwrap().to_string(),
         node_id: "n1".to_owned(),
         advertised: None,

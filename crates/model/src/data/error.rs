@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::copy::CopyId;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Unknown {
+pub enum DataError {
     #[error("the database did not respond: {detail}")]
     NoResponse { detail: String },
     #[error("the database is not healthy: {detail}")]
@@ -65,7 +65,7 @@ pub enum WrongState {
     MemoryOwed,
 }
 
-impl From<WrongState> for Unknown {
+impl From<WrongState> for DataError {
     fn from(state: WrongState) -> Self {
         // A retry could hide the bug from the simulation.
         debug_assert!(false, "{state}");
@@ -73,7 +73,7 @@ impl From<WrongState> for Unknown {
     }
 }
 
-impl Unknown {
+impl DataError {
     /// Whether the same attempt may succeed later without a change to the host's setup.
     pub const fn may_pass(&self) -> bool {
         !matches!(
