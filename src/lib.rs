@@ -27,6 +27,7 @@
 //! neither RocksDB, openraft, the host agent nor the support for process managers. The `cli` feature
 //! then adds the `cli` module and a binary without the daemon, and compiles none of those either.
 
+#![warn(unreachable_pub)]
 #![warn(missing_docs)]
 
 #[cfg(feature = "cli")]
@@ -68,17 +69,17 @@ pub mod binary {
     pub use aegis_updates_model::plans::origins::{NotAllowed, Origins};
     // Not exported as `Error`, which would be ambiguous for callers that also glob-import
     // `orchestrator` or `maintenance`.
-    pub use aegis_updates_host_os::installation::install::Install;
-    pub use aegis_updates_host_os::storage::files::Error as FileError;
-    pub use aegis_updates_host_os::storage::space::DiskSpace;
-    pub use aegis_updates_host_release::binary::Error as BinaryError;
-    pub use aegis_updates_host_release::binary::disk_space::SpaceShortage;
-    pub use aegis_updates_host_release::binary::fetch::download::Downloaded;
-    pub use aegis_updates_host_release::binary::fetch::fetch_error::FetchError;
-    pub use aegis_updates_host_release::binary::fetch::origin::Origin;
-    pub use aegis_updates_host_release::binary::install::backup::Backup;
-    pub use aegis_updates_host_release::binary::stage::Staged;
-    pub use aegis_updates_host_release::binary::{
+    pub use aegis_updates_host_os::DiskSpace;
+    pub use aegis_updates_host_os::Install;
+    pub use aegis_updates_host_os::files::Error as FileError;
+    pub use aegis_updates_host_release::Backup;
+    pub use aegis_updates_host_release::BinaryError;
+    pub use aegis_updates_host_release::Downloaded;
+    pub use aegis_updates_host_release::FetchError;
+    pub use aegis_updates_host_release::Origin;
+    pub use aegis_updates_host_release::SpaceShortage;
+    pub use aegis_updates_host_release::Staged;
+    pub use aegis_updates_host_release::{
         Applied, ArchiveFault, Client, FetchConfig, Limits, Prepared, Running, apply_binary,
         backup_current_binary, download_binary, prepare, stage_binary, verify_sha256,
     };
@@ -95,9 +96,9 @@ pub mod binary {
 /// }
 /// ```
 pub mod health {
-    pub use aegis_updates_host_database::adapter::HealthSample;
-    pub use aegis_updates_host_database::health::{
-        Error as HealthError, HealthCheck, check_node_health, wait_for_healthy,
+    pub use aegis_updates_host_database::HealthSample;
+    pub use aegis_updates_host_database::{
+        HealthCheck, HealthError, check_node_health, wait_for_healthy,
     };
     pub use aegis_updates_model::base::failure::Class as FailureClass;
 }

@@ -15,7 +15,7 @@
 
 use std::path::Path;
 
-use aegis_updates_host_release::binary::{apply_binary, is_durably_installed, prepare};
+use aegis_updates_host_release::{apply_binary, is_durably_installed, prepare};
 
 pub use crate::binary::{Applied, BinaryError, Digest};
 use crate::orchestrator::{self, ClusterNode, UpdateOrchestrator};

@@ -177,7 +177,7 @@ impl Membership {
         self.voters.iter().flatten().copied().collect()
     }
 
-    pub fn learner_ids(&self) -> BTreeSet<u64> {
+    pub(crate) fn learner_ids(&self) -> BTreeSet<u64> {
         let voters = self.voter_ids();
         self.nodes
             .keys()
@@ -186,7 +186,7 @@ impl Membership {
             .collect()
     }
 
-    pub fn contains(&self, id: u64) -> bool {
+    pub(crate) fn contains(&self, id: u64) -> bool {
         self.nodes.contains_key(&id)
     }
 }

@@ -10,6 +10,8 @@
 //! the current Raft status. `platform` swaps sockets, threads and storage for deterministic test
 //! doubles. See `docs/internals/consensus.md` for the design.
 
+#![warn(unreachable_pub)]
+
 pub mod application;
 mod durable;
 mod encoding;

@@ -36,7 +36,7 @@ pub(crate) type RaftMembership = openraft::Membership<u64, Node>;
 
 /// Identifies the candidate or leader that a vote is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LeaderId {
+pub(crate) struct LeaderId {
     term: u64,
     node: u64,
 }
@@ -44,7 +44,7 @@ pub struct LeaderId {
 /// Identifies a leader elected by a quorum. It includes the member ID, so that every log ID names
 /// the entry's proposer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct CommittedLeaderId {
+pub(crate) struct CommittedLeaderId {
     pub(crate) term: u64,
     pub(crate) node: u64,
 }

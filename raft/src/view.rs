@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft::{Instant, RaftMetrics, ServerState};
 
-use crate::application::{Membership, Node};
+use crate::application::Node;
 use crate::types::{Types, from_raft};
 
 /// This member's Raft status at one point in time. Creating it copies the metrics and sends no
@@ -154,16 +154,9 @@ impl ConsensusView {
     }
 
     /// Returns whether this member is the leader and a quorum acknowledged it within `age_max`.
+    #[cfg(any(test, feature = "testing"))]
     pub fn leads_within(&self, age_max: Duration) -> bool {
         self.role == Role::Leader && self.quorum_ack_age.is_some_and(|age| age <= age_max)
-    }
-
-    /// Returns the membership. A joint configuration is flattened into the union of its voters.
-    pub fn membership(&self) -> Membership {
-        Membership {
-            voters: vec![self.voters.clone()],
-            nodes: self.nodes.clone(),
-        }
     }
 }
 

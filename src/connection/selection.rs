@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_os::daemons::{Daemon, DatabasePaths, list_configs, read_daemon};
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_os::{Daemon, DatabasePaths, list_configs, read_daemon};
 
 use crate::error::Error;
 

@@ -14,13 +14,12 @@
 
 pub mod command;
 
-pub use aegis_updates_server::daemon::serve::serve;
-pub use aegis_updates_server::daemon::{
-    DataDirectory, EXIT_CONFIGURATION, EXIT_STORAGE, Error, FormError, Formed, HostError, Identity,
-    Options, init, join, supervisor_settings,
+pub use aegis_updates_server::bootstrap::{Error as FormError, Formed, init, join};
+pub use aegis_updates_server::serve;
+pub use aegis_updates_server::{
+    DaemonError as Error, DataDirectory, EXIT_CONFIGURATION, EXIT_STORAGE, HostError, Identity,
+    ServeOptions as Options, supervisor_settings,
 };
 // Names from an earlier release.
 #[doc(hidden)]
-pub use aegis_updates_server::daemon::{
-    DataDirectory as Places, supervisor_settings as resident_settings,
-};
+pub use aegis_updates_server::{DataDirectory as Places, supervisor_settings as resident_settings};

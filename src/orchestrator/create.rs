@@ -8,8 +8,7 @@ use std::time::Duration;
 use aegis_updates_api::client::{Client, UploadQuery};
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::{CreatePlan, PlanRef};
-use aegis_updates_host_os::storage::digests::digest_of;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::{digest_of, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 
 use super::{ClusterNode, Error, PlanOptions, UpdateOrchestrator, UpdatePlan, nodes};

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aegis_updates_api::client::PlanQuery;
 use aegis_updates_api::plan::Direction;
 use aegis_updates_api::plans::{Approve, PlanResponse, Resume};
-use aegis_updates_host_release::trust::keys;
+use aegis_updates_host_release::keys;
 
 use super::{Error, UpdateOrchestrator, UpdatePlan, wait_for_completion};
 

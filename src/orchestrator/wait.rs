@@ -105,7 +105,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let stop = tokio_util::sync::CancellationToken::new();
-        let serve = aegis_updates_server::http::transport::listen::serve_tcp;
+        let serve = aegis_updates_server::testing::serve_tcp;
         tokio::spawn(serve(listener, None, router, stop));
         let settings = ClientSettings {
             endpoints: vec![Endpoint::Url(url)],

@@ -5,8 +5,8 @@
 use aegis_updates_cluster::state_machine::refusal::{Refusal, UnsupportedMember};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::version::{Cluster, Supported};
-use aegis_updates_server::control::peers::wire::JoinResponse;
-use aegis_updates_server::control::service::WriteError;
+use aegis_updates_server::testing::WriteError;
+use aegis_updates_server::testing::wire::JoinResponse;
 use aegis_updates_testbed::in_process::fixtures::{join_token, joiner, node_name};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;

@@ -21,9 +21,7 @@ use aegis_updates_model::fleet::observation::{
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::strategy::Strategy;
-use aegis_updates_server::control::machine::encode_submission;
-use aegis_updates_server::control::service::StatusService as _;
-use aegis_updates_server::control::snapshots;
+use aegis_updates_server::testing::{StatusService as _, encode_submission, run_approvals};
 use aegis_updates_testbed::in_process::fixtures::{
     healthy_database, old_binary, secret_of, spec, submission,
 };
@@ -117,10 +115,7 @@ async fn history() {
     let rig = Rig::with_nodes(3).await;
     // Run the task that approves state snapshots, as a daemon would.
     let (stop, stopped) = watch::channel(false);
-    let approval_task = tokio::spawn(snapshots::run_approvals(
-        rig.member_service.clone(),
-        stopped,
-    ));
+    let approval_task = tokio::spawn(run_approvals(rig.member_service.clone(), stopped));
     for plan in (1..=100_000).map(PlanId) {
         rig.create_plan(spec(None, Strategy::default())).await;
         rig.must_apply(

@@ -10,8 +10,8 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_raft::network::PeerIdentity;
 use aegis_updates_raft::pki::{Request, public_key_hash};
-use aegis_updates_server::control::peers::wire::{JoinRequest, JoinResponse};
-use aegis_updates_server::control::service::WriteError;
+use aegis_updates_server::testing::WriteError;
+use aegis_updates_server::testing::wire::{JoinRequest, JoinResponse};
 use aegis_updates_testbed::in_process::fixtures::{join_token, joiner, node_name, submission};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 

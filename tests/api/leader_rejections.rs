@@ -11,7 +11,7 @@ use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
-use aegis_updates_server::control::machine::encode_submission;
+use aegis_updates_server::testing::encode_submission;
 use aegis_updates_testbed::in_process::fixtures::submission;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 

@@ -12,9 +12,8 @@ use std::process::{Command, Stdio};
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_raft::network::request_join;
 use aegis_updates_raft::pki::{Authority, fingerprint};
-use aegis_updates_server::control::peers::client::PeerCallError;
-use aegis_updates_server::control::peers::wire::HostsResponse;
-use aegis_updates_server::control::peers::{client, wire};
+use aegis_updates_server::testing::wire::HostsResponse;
+use aegis_updates_server::testing::{PeerCallError, call_peer, wire};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT, wall_now};
 use aegis_updates_testbed::support::programs::assert_contains;
 use http::Request;
@@ -27,7 +26,7 @@ const OTHER_CLUSTER: &str = "rock";
 /// Sends a read-only request to the rig's member, whose ID is `ME`.
 async fn request_hosts(client_peer: &TestPeer) -> Result<HostsResponse, PeerCallError> {
     let peers = client_peer.member.peer_client();
-    client::request(&peers, ME, wire::HOSTS, &(), TIMEOUT).await
+    call_peer(&peers, ME, wire::HOSTS, &(), TIMEOUT).await
 }
 
 /// Asserts that the peer's request is not processed and that the cluster state is unchanged.

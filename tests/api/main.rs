@@ -42,7 +42,7 @@ mod test_peer;
 mod watchers;
 
 use aegis_updates_cluster::state_machine::refusal::{Audience, Refusal};
-use aegis_updates_server::http::rejection_status;
+use aegis_updates_server::testing::rejection_status;
 use aegis_updates_testbed::in_process::rig::Rig;
 use aegis_updates_testbed::in_process::{fixtures, rig};
 use serde_json::{Value, json};
@@ -213,7 +213,7 @@ async fn over_http(variant: &str, status: u16, (rig, request): client_rejections
     let refusal = parse_refusal(variant, &body["details"]);
     assert_refusal(variant, &refusal, Audience::Client);
     assert_eq!(response.status, status, "{body}");
-    assert_eq!(rejection_status::status(refusal.kind()).as_u16(), status);
+    assert_eq!(rejection_status(refusal.kind()).as_u16(), status);
     assert_eq!(body["success"], json!(false));
     assert_eq!(body["code"], json!(refusal.code()));
     assert_eq!(body["error"], json!(refusal.to_string()));

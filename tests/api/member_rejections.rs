@@ -25,11 +25,10 @@ use aegis_updates_model::fleet::observation::{IntentResult, Notice, Observation,
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{Request, fingerprint};
-use aegis_updates_server::control::peers::wire::{
+use aegis_updates_server::testing::wire::{
     JoinRequest, JoinResponse, PermitRequest, PermitResponse, SubmitRequest, SubmitResponse,
 };
-use aegis_updates_server::control::peers::{client, wire};
-use aegis_updates_server::control::service::WriteError;
+use aegis_updates_server::testing::{WriteError, call_peer, wire};
 use aegis_updates_testbed::chaos::harness::bootstrap::founder;
 use aegis_updates_testbed::in_process::fixtures::{
     PLAN, healthy_database, join_token, joiner, node_name, spec, submission,
@@ -105,9 +104,7 @@ async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
 ) -> T {
     let second = start_peer(SECOND_MEMBER.0, &rig.authority, &rig.peer).await;
     let peers = second.member.peer_client();
-    let response = client::request(&peers, ME, path, payload, TIMEOUT)
-        .await
-        .unwrap();
+    let response = call_peer(&peers, ME, path, payload, TIMEOUT).await.unwrap();
     second.member.shutdown().await;
     response
 }

@@ -3,17 +3,15 @@
 //! has the copies `c-1` and `c-2`.
 
 use aegis_updates_cluster::state_machine::commands::RaiseVersion;
-use aegis_updates_host::cluster_link::{ClusterLink as _, ProposalError};
+use aegis_updates_host::{ClusterLink as _, ProposalError};
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::observation::{Notice, Report};
-use aegis_updates_server::control::agent_link::AgentLink;
-use aegis_updates_server::control::notifier::message::message;
-use aegis_updates_server::control::peers::{client, wire};
-use aegis_updates_server::control::service::StatusService as _;
-use aegis_updates_server::metrics::{ScrapeInput, text};
+use aegis_updates_server::testing::{
+    AgentLink, ScrapeInput, StatusService as _, call_peer, metrics_text, notification_message, wire,
+};
 use aegis_updates_testbed::in_process::fixtures::{
     PLAN, data_copy, healthy_database, node_name, secret_of,
 };
@@ -92,7 +90,7 @@ async fn loss_is_visible_until_acknowledged() {
     let node = ApiRequest::get("/nodes/node-1").send(&rig.api).await.json();
     let expected = json!([{ "model": "vault", "records": 23, "cause": "restart" }]);
     assert_eq!(node["node"]["losses"], expected);
-    let sent = message(&rig.state(), rig.journal().await.last().unwrap()).unwrap();
+    let sent = notification_message(&rig.state(), rig.journal().await.last().unwrap()).unwrap();
     assert!(sent.event == "data_lost" && sent.text.contains(LOSS));
     assert_eq!(sent.to_alertmanager()[0]["labels"]["severity"], "page");
 
@@ -127,7 +125,7 @@ async fn metrics_count_lost_and_missing_data() {
         cache_hit_ratio: 0.0,
         failed_receivers: Vec::new(),
     };
-    let metrics = text(&rig.state(), &input).unwrap();
+    let metrics = metrics_text(&rig.state(), &input).unwrap();
     for series in ["lost{node=\"node-1\"} 1", "missing{node=\"node-1\"} 2"] {
         let line = format!("aegis_updates_node_data_{series}");
         assert!(metrics.contains(&line), "{metrics}");
@@ -244,11 +242,11 @@ async fn operator_lists_and_deletes_copies() {
 async fn member_serves_its_copies_to_peers() {
     let rig = rig(1, Cluster::THIRD).await;
     let peers = rig.member().peer_client();
-    let listed = client::request(&peers, ME, wire::COPIES, &(), TIMEOUT).await;
+    let listed = call_peer(&peers, ME, wire::COPIES, &(), TIMEOUT).await;
     let listed: Result<Vec<CopyInfo>, String> = listed.unwrap();
     assert_eq!(listed, Ok(vec![data_copy(2), data_copy(1)]));
     let copy = CopyId::numbered(2);
-    let deleted = client::request(&peers, ME, wire::DELETE_COPY, &copy, TIMEOUT).await;
+    let deleted = call_peer(&peers, ME, wire::DELETE_COPY, &copy, TIMEOUT).await;
     let deleted: Result<(), String> = deleted.unwrap();
     assert_eq!(deleted, Err("it is in use".to_owned()));
     rig.shutdown().await;

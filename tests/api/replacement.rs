@@ -2,7 +2,7 @@
 
 use aegis_updates_cluster::state_machine::commands::RaiseVersion;
 use aegis_updates_model::base::version::Supported;
-use aegis_updates_server::http::middleware::limiter::Limiter;
+use aegis_updates_server::testing::Limiter;
 use aegis_updates_testbed::in_process::fixtures::node_name;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;

@@ -7,8 +7,8 @@
 use aegis_updates_cluster::state_machine::commands::{Command, TrustRepository};
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::plans::strategy::Strategy;
-use aegis_updates_server::http::error_kind::Kind;
-use aegis_updates_server::http::middleware::limiter::Limiter;
+use aegis_updates_server::testing::ErrorKind as Kind;
+use aegis_updates_server::testing::Limiter;
 use aegis_updates_testbed::in_process::fixtures::{repository, secret_of, spec};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use aegis_updates_testbed::support::http::HttpResponse;
@@ -345,7 +345,7 @@ async fn exceed_rate_limit(rig: &Rig) -> HttpResponse {
 
 async fn exceed_watcher_limit(rig: &Rig) -> HttpResponse {
     let mut open_streams = Vec::new();
-    for _ in 0..aegis_updates_server::http::state::WATCHERS_PER_PRINCIPAL_MAX {
+    for _ in 0..aegis_updates_server::testing::WATCHERS_PER_PRINCIPAL_MAX {
         open_streams.push(watch(&rig.api).await);
     }
     let request = ApiRequest {

@@ -7,7 +7,7 @@
 use aegis_updates_cluster::state_machine::commands::{AdvanceEpoch, InvalidateCache};
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::plans::strategy::Strategy;
-use aegis_updates_server::control::peers::wire::PermitRequest;
+use aegis_updates_server::testing::wire::PermitRequest;
 use aegis_updates_testbed::in_process::fixtures::{node_name, old_binary};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use aegis_updates_testbed::support::programs::assert_contains;

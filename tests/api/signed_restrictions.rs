@@ -4,7 +4,7 @@ use aegis_updates_cluster::state_machine::commands::TrustRepository;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::releases::quarantine::Revocation;
-use aegis_updates_server::control::notifier::message::message;
+use aegis_updates_server::testing::notification_message;
 use aegis_updates_testbed::in_process::fixtures::{healthy_database, old_binary, repository};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;
@@ -48,7 +48,11 @@ async fn revocation_is_notified_only_for_a_release_in_use() {
     rig.must_apply(ME, TrustRepository { repository }.into())
         .await;
     let (state, journal) = (rig.state(), rig.journal().await);
-    let sent = Vec::from_iter(journal.iter().filter_map(|it| message(&state, it)));
+    let sent = Vec::from_iter(
+        journal
+            .iter()
+            .filter_map(|it| notification_message(&state, it)),
+    );
     let [sent] = &sent[..] else {
         panic!("{sent:?}");
     };

@@ -7,8 +7,7 @@ use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy, Timing};
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_raft::store::{self, Presence, Store};
-use aegis_updates_server::control::machine::StateMachine;
-use aegis_updates_server::control::peers::server::handler;
+use aegis_updates_server::testing::{StateMachine, peer_handler};
 use aegis_updates_testbed::in_process::rig::{CLUSTER, ME, issue_credentials};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -44,7 +43,7 @@ pub async fn start_peer_in_cluster(
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         credentials: issue_credentials(authority, id, cluster),
         // The peer has no service behind its own listener, and accepts no joins.
-        handler: handler(Arc::new(OnceLock::new())),
+        handler: peer_handler(Arc::new(OnceLock::new())),
         join_filter: Arc::new(|_| false),
         anonymous_join: false,
         advertised: None,

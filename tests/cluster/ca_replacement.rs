@@ -13,12 +13,10 @@ use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_model::fleet::ca_rotation::Phase;
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
-use aegis_updates_server::control::member_service::{Keys, MemberService};
-use aegis_updates_server::control::peers::client::PeerCallError;
-use aegis_updates_server::control::peers::wire::HostsResponse;
-use aegis_updates_server::control::peers::{client as peer, wire};
-use aegis_updates_server::control::service::{
-    MembershipService as _, PlanningService as _, StatusService as _,
+use aegis_updates_server::testing::wire::HostsResponse;
+use aegis_updates_server::testing::{
+    Keys, MemberService, MembershipService as _, PeerCallError, PlanningService as _,
+    StatusService as _, call_peer, wire,
 };
 use tokio::net::TcpListener;
 
@@ -72,7 +70,7 @@ async fn impostor(cluster: &TestCluster, authority: &Authority, id: u64) -> Test
 /// Sends a read-only request from the impostor to member 1.
 async fn request_hosts(impostor: &TestMember) -> Result<HostsResponse, PeerCallError> {
     let peers = impostor.member_service.replica().member().peer_client();
-    peer::request(&peers, MemberId(1), wire::HOSTS, &(), WAIT_TIMEOUT).await
+    call_peer(&peers, MemberId(1), wire::HOSTS, &(), WAIT_TIMEOUT).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -10,7 +10,7 @@ use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::CLOCK_SKEW_MAX;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_raft::store::{ClockReading, HostClock, SystemClock};
-use aegis_updates_server::control::service::PlanningService as _;
+use aegis_updates_server::testing::PlanningService as _;
 use aegis_updates_testbed::chaos::harness::helpers::healthy_sample;
 
 use super::support::{TestCluster, create_token, eventually};

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::{Command, InvalidateCache};
 use aegis_updates_cluster::state_machine::state::Reply;
-use aegis_updates_server::control::service::StateService as _;
+use aegis_updates_server::testing::StateService as _;
 use aegis_updates_testbed::etcd::UnmanagedEtcd;
 use http_body_util::{BodyExt, Full};
 use hyper::Request;

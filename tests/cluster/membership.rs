@@ -7,7 +7,7 @@ use aegis_updates_cluster::state_machine::commands::{CloseMembership, Command};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::base::limits::QUORUM_ACK_AGE_MAX;
-use aegis_updates_server::control::service::{
+use aegis_updates_server::testing::{
     MembershipAction, MembershipService as _, StateService as _, StatusService as _, WriteError,
 };
 

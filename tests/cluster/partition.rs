@@ -11,10 +11,10 @@ use aegis_updates_api::member::{Consistency, StateRead};
 use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_server::control::member_service::MemberService;
-use aegis_updates_server::control::service::{
-    HostService as _, MembershipAction, MembershipService as _, PlanningService as _,
-    StateService as _, StatusService as _, Unavailable, WriteError,
+use aegis_updates_raft::member::Unavailable;
+use aegis_updates_server::testing::{
+    HostService as _, MemberService, MembershipAction, MembershipService as _,
+    PlanningService as _, StateService as _, StatusService as _, WriteError,
 };
 use aegis_updates_testbed::support::paced_clock::pace_clock;
 use futures_util::future::BoxFuture;

@@ -16,23 +16,19 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::fatal::Fatal;
+use aegis_updates_raft::member::Unavailable;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy};
 use aegis_updates_raft::network::{FaultAction, Faults, JOIN, MessageKind, request_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use aegis_updates_raft::store::{self, Presence, Store};
-use aegis_updates_server::control::evidence::SampleStore;
-use aegis_updates_server::control::machine::StateMachine;
-use aegis_updates_server::control::member_service::{Keys, LocalHost, MemberService};
-use aegis_updates_server::control::peers::server::{ServiceCell, handler};
-use aegis_updates_server::control::peers::wire;
-use aegis_updates_server::control::peers::wire::{
+use aegis_updates_server::testing::wire::{
     Admitted, HostCheck, HostCheckRequest, JoinRequest, JoinResponse,
 };
-use aegis_updates_server::control::replica::{Replica, Timeouts};
-use aegis_updates_server::control::service::{
-    StateService as _, StatusService as _, Unavailable, WriteError,
+use aegis_updates_server::testing::{
+    Keys, LocalHost, MemberService, Replica, SampleStore, ServiceCell, StateMachine,
+    StateService as _, StatusService as _, Timeouts, WriteError, maintain_membership, peer_handler,
+    run_reconciler, run_ticks, wire,
 };
-use aegis_updates_server::control::{member_service, reconciler, term};
 use aegis_updates_testbed::chaos::harness::bootstrap::{founder, founder_credentials};
 pub use aegis_updates_testbed::chaos::harness::helpers::{
     CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
@@ -360,7 +356,7 @@ impl TestCluster {
         let peers = PeerSettings {
             listener,
             credentials: keys.credentials.clone(),
-            handler: handler(service_cell.clone()),
+            handler: peer_handler(service_cell.clone()),
             join_filter: Arc::new(|_| true),
             anonymous_join: true,
             advertised: None,
@@ -394,12 +390,9 @@ impl TestCluster {
         // Start the background loops, which act while this member is the leader.
         let (stop, stopped) = watch::channel(false);
         let mut background_tasks = JoinSet::new();
-        background_tasks.spawn(reconciler::run(replica.clone(), samples, stopped.clone()));
-        background_tasks.spawn(term::run_ticks(replica, stopped.clone()));
-        background_tasks.spawn(member_service::maintain_membership(
-            member_service.clone(),
-            stopped,
-        ));
+        background_tasks.spawn(run_reconciler(replica.clone(), samples, stopped.clone()));
+        background_tasks.spawn(run_ticks(replica, stopped.clone()));
+        background_tasks.spawn(maintain_membership(member_service.clone(), stopped));
         TestMember {
             member_service,
             clock,

@@ -28,7 +28,7 @@ use aegis_updates_model::fleet::observation::{Database, Notice, Observation, Rep
 use aegis_updates_model::plans::progress::Progress;
 use aegis_updates_model::releases::distribution::SharingPolicy;
 use aegis_updates_model::statements::Baseline;
-use aegis_updates_server::control::machine::encode_submission;
+use aegis_updates_server::testing::encode_submission;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};

@@ -9,7 +9,7 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::proc;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
@@ -583,7 +583,7 @@ fn damage(path: &Path, harm: Harm, position: (usize, usize)) {
 }
 
 fn entries(directory: &Path) -> Vec<PathBuf> {
-    let mut paths = aegis_updates_host_os::storage::files::entries(directory).unwrap_or_default();
+    let mut paths = aegis_updates_host_os::files::entries(directory).unwrap_or_default();
     paths.sort();
     paths
 }

@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_release::binary::probe::Probe;
-use aegis_updates_host_release::binary::{
-    Client, FetchConfig, Limits, Running, apply_binary, backup_current_binary, download_binary,
-    has_durable_backup, is_durably_installed, prepare, prepared, stage_binary, verify_sha256,
+use aegis_updates_host::LedgerFile;
+use aegis_updates_host_os::ExecutorLock;
+use aegis_updates_host_release::{
+    BinaryProbe, Client, FetchConfig, Limits, Running, apply_binary, backup_current_binary,
+    download_binary, find_prepared, has_durable_backup, is_durably_installed, prepare,
+    stage_binary, verify_sha256,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::Origins;
@@ -158,7 +158,7 @@ impl HostFiles {
         let staged = stage_binary(&fetched.path, &new_digest())
             .await
             .map_err(format_error)?;
-        let probe = Probe::new(Vec::new());
+        let probe = BinaryProbe::new(Vec::new());
         probe
             .run(&staged.path, Some(lock))
             .await
@@ -193,7 +193,7 @@ impl HostFiles {
         {
             return Ok(());
         }
-        let prepared_binary = match prepared(&path, digest).await.map_err(format_error)? {
+        let prepared_binary = match find_prepared(&path, digest).await.map_err(format_error)? {
             Some(prepared_binary) => prepared_binary,
             None => prepare(source, &path, digest).await.map_err(format_error)?,
         };

@@ -3,8 +3,8 @@
 
 use aegis_updates_cli::help::{DUPLICATES, Detail, GROUPS};
 use aegis_updates_cli::{exit, help};
-use aegis_updates_server::http::error;
-use aegis_updates_server::metrics::catalog::SECTIONS;
+use aegis_updates_server::testing::METRIC_SECTIONS;
+use aegis_updates_server::testing::error_catalog;
 use clap::{Arg, Command};
 
 use crate::{assert_current, table};
@@ -145,7 +145,7 @@ fn exit_code_page_is_current() {
 
 #[test]
 fn error_code_page_is_current() {
-    let catalog = error::catalog();
+    let catalog = error_catalog();
     let rows = catalog.as_object().unwrap().iter().map(|(code, error)| {
         let details = error["details"].as_array().unwrap().iter();
         let details = details.map(|field| format!("`{}`", field.as_str().unwrap()));
@@ -164,7 +164,7 @@ fn error_code_page_is_current() {
 
 #[test]
 fn metrics_page_is_current() {
-    let sections = SECTIONS.iter().map(|(title, metrics)| {
+    let sections = METRIC_SECTIONS.iter().map(|(title, metrics)| {
         let rows = metrics.iter().map(|metric| {
             let labels = metric.labels.iter().map(|label| format!("`{label}`"));
             [

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aegis_updates_api::scopes::ScopeKind;
 use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
-use aegis_updates_host_release::trust::keys;
+use aegis_updates_host_release::keys;
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::Cluster;

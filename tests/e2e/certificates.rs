@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates_raft::pki::{Authority, Credentials, Request};
-use aegis_updates_server::daemon::Identity;
-use aegis_updates_server::daemon::bootstrap::wall_now;
+use aegis_updates_server::Identity;
+use aegis_updates_server::bootstrap::wall_now;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::http::request;

@@ -5,7 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 
 use aegis_updates_api::summary::Summary;
-use aegis_updates_host_database::copies::store_paths;
+use aegis_updates_host_database::store_paths;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::stage;

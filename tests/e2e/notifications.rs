@@ -4,7 +4,7 @@
 use std::fs;
 use std::sync::{Arc, Mutex};
 
-use aegis_updates_server::control::notifier::signature;
+use aegis_updates_server::testing::notification_signature;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
@@ -65,7 +65,7 @@ async fn hook(
     };
     hook.deliveries.push(Delivery {
         sender: path,
-        is_signed: signature_header == signature(SECRET, time.parse().unwrap(), &body),
+        is_signed: signature_header == notification_signature(SECRET, time.parse().unwrap(), &body),
         is_accepted: status.is_success(),
         message,
     });

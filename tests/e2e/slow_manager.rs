@@ -3,7 +3,7 @@
 
 use std::process::Stdio;
 
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::proc;
 use aegis_updates_model::base::limits::PROBE_AGE_MAX;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;

@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
-use aegis_updates_host::protection::launcher::Helper;
-use aegis_updates_host::protection::preview::DataPreview;
-use aegis_updates_host_database::adapter::aegis::{Aegis, AegisSettings, Credentials};
-use aegis_updates_host_database::adapter::http::Http;
-use aegis_updates_host_database::adapter::{
-    Adapter, Error, Flush, Peer, PeerView, RejoinEvidence, http,
+use aegis_updates_host::{DataPreview, Helper};
+use aegis_updates_host_database::aegis::{Aegis, AegisSettings, Credentials};
+use aegis_updates_host_database::http::{Connection, Http};
+use aegis_updates_host_database::testing::{Flush, PeerView};
+use aegis_updates_host_database::{
+    Adapter, AdapterError, HealthCheck, HealthError, Peer, RejoinEvidence, check_node_health, http,
+    wait_for_healthy,
 };
-use aegis_updates_host_database::health;
-use aegis_updates_host_database::health::{HealthCheck, check_node_health, wait_for_healthy};
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
@@ -178,7 +177,10 @@ async fn adapter_logs_in_again_after_restart() {
         .await
         .unwrap_err();
     assert!(
-        matches!(anonymous_error, Error::UnexpectedStatus { status: 401, .. }),
+        matches!(
+            anonymous_error,
+            AdapterError::UnexpectedStatus { status: 401, .. }
+        ),
         "{anonymous_error}"
     );
     // The drain call is best effort, so a refused login does not fail it.
@@ -191,7 +193,7 @@ async fn adapter_logs_in_again_after_restart() {
         .await
         .unwrap_err();
     assert!(
-        matches!(login_error, Error::LoginRefused { status: 401, .. }),
+        matches!(login_error, AdapterError::LoginRefused { status: 401, .. }),
         "{login_error}"
     );
     // The error must not reveal the password.
@@ -234,7 +236,7 @@ async fn wait_for_healthy_checks_expected_version() {
     wait_for_healthy(&check, Some("1.0.0")).await.unwrap();
     let error = wait_for_healthy(&check, Some("1.1.0")).await.unwrap_err();
     assert_eq!(error.class(), Class::VersionMismatch);
-    assert!(matches!(error, health::Error::WrongVersion { found, .. } if found == "1.0.0"));
+    assert!(matches!(error, HealthError::WrongVersion { found, .. } if found == "1.0.0"));
 }
 
 #[tokio::test]
@@ -283,7 +285,7 @@ async fn http_adapter_calls_configured_endpoints() {
         "safe_to_stop": { "url": url("/api/v1/cluster/info") },
     }))
     .unwrap();
-    let connection = || http::Connection {
+    let connection = || Connection {
         timeout: Duration::from_secs(10),
         ..Default::default()
     };
@@ -298,7 +300,7 @@ async fn http_adapter_calls_configured_endpoints() {
     adapter.undrain().await.unwrap();
     let error = adapter.drain(&[]).await.unwrap_err();
     assert!(
-        matches!(error, Error::UnexpectedStatus { status: 404, .. }),
+        matches!(error, AdapterError::UnexpectedStatus { status: 404, .. }),
         "{error}"
     );
     assert_eq!(adapter.rejoin_evidence(), RejoinEvidence::LocalHealth);
@@ -331,7 +333,7 @@ async fn http_adapter_calls_configured_endpoints() {
     };
     assert!(matches!(
         Http::new(malformed_pointer, connection()),
-        Err(Error::BadSetting { .. })
+        Err(AdapterError::BadSetting { .. })
     ));
 }
 

@@ -11,8 +11,8 @@ use std::fs;
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
-use aegis_updates_host_release::binary::FetchConfig;
-use aegis_updates_host_release::trust::keys::{attest, certify, keygen, signature};
+use aegis_updates_host_release::FetchConfig;
+use aegis_updates_host_release::keys::{attest, certify, keygen, signature};
 use aegis_updates_model::releases::certificate::{Certificate, pre_auth_encoding};
 use aegis_updates_model::releases::enclave;
 use aegis_updates_model::releases::manifest::Manifest;

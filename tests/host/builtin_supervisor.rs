@@ -13,10 +13,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::process::Command;
 use std::time::Duration;
 
-use aegis_updates_host::supervisor::{DesiredState, write_allowlist};
-use aegis_updates_host_managers::{Error, ProcessManager, active_clients};
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_release::binary::{
+use aegis_updates_host::testing::{DesiredState, write_allowlist};
+use aegis_updates_host_managers::{ManagerError, ProcessManager, active_clients};
+use aegis_updates_host_os::proc;
+use aegis_updates_host_release::{
     Applied, Running as Source, apply_binary, backup_current_binary, prepare,
 };
 use aegis_updates_model::base::digest::Digest;
@@ -226,7 +226,10 @@ async fn stop_timeout_kills_only_if_configured() {
         .stop(Duration::from_millis(300), false)
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::StillStopping { .. }), "{error}");
+    assert!(
+        matches!(error, ManagerError::StillStopping { .. }),
+        "{error}"
+    );
     assert_eq!(error.class(), Class::FlushFailed);
     let status = host.status().await;
     assert_eq!(
@@ -400,7 +403,7 @@ async fn swap_takes_effect_only_after_restart() {
         .await
         .unwrap_err();
     assert!(
-        matches!(start_error, Error::NotAllowed { .. }),
+        matches!(start_error, ManagerError::NotAllowed { .. }),
         "{start_error}"
     );
     host.manager.start(digest, CONFIGURED).await.unwrap();
@@ -477,7 +480,7 @@ async fn foreign_process_on_port_is_reported_and_left_running() {
         .unwrap();
     host.node.wait_healthy().await;
     match host.manager.ensure_manager_running().await.unwrap_err() {
-        Error::ForeignDatabase {
+        ManagerError::ForeignDatabase {
             pid, executable, ..
         } => {
             let reported = (pid, executable);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host::availability::checks::Check;
+use aegis_updates_host::testing::Check;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 
 #[tokio::test]

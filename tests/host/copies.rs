@@ -4,8 +4,9 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::copies::{
-    Change, DataDir, OwnFiles, SavedFiles, Store, StoreNote, store_paths,
+use aegis_updates_host_database::testing::SavedFiles;
+use aegis_updates_host_database::{
+    CopyStore, DataDir, OwnFiles, RestoreChange, StoreNote, store_paths,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::{CopyId, CopyKind};
@@ -66,8 +67,8 @@ impl Fixture {
         DataDir::open(&self.path("data"), None).unwrap()
     }
 
-    fn store(&self) -> Store {
-        Store::create(&self.data(), &self.path("daemon")).unwrap()
+    fn store(&self) -> CopyStore {
+        CopyStore::create(&self.data(), &self.path("daemon")).unwrap()
     }
 
     /// Saves a copy, and returns the path of its store.
@@ -80,7 +81,10 @@ impl Fixture {
     }
 
     fn copy_ids(&self, data_dir: &str) -> Vec<CopyId> {
-        let copies = Store::open(&self.path(data_dir)).unwrap().list().unwrap();
+        let copies = CopyStore::open(&self.path(data_dir))
+            .unwrap()
+            .list()
+            .unwrap();
         copies.into_iter().map(|copy| copy.id).collect()
     }
 
@@ -170,7 +174,7 @@ fn restore_changes_only_the_selected_paths_and_keeps_modes() {
     assert!(!fixture.path("copy/backups").exists());
     fs::remove_dir_all(fixture.path("data/documents")).unwrap();
     fixture.write("data/keys", "new");
-    let is_document = |path: &Path, _: Change| path.starts_with("documents");
+    let is_document = |path: &Path, _: RestoreChange| path.starts_with("documents");
     fixture.data().restore(&saved, &is_document).unwrap();
     assert_eq!(document.metadata().unwrap().mode() & 0o777, 0o640);
     let differences = fixture.data().differences(&saved).unwrap();
@@ -351,16 +355,16 @@ fn restore_tells_the_selector_what_each_change_would_remove() {
     }
     fixture.link("data/linked", "data/documents");
     let changes = std::cell::RefCell::new(Vec::new());
-    let decline = |path: &Path, change: Change| {
+    let decline = |path: &Path, change: RestoreChange| {
         changes.borrow_mut().push((path.to_owned(), change));
         false
     };
     fixture.data().restore(&saved, &decline).unwrap();
     let expected = [
-        (PathBuf::from("linked"), Change::RemoveDirectory),
-        (PathBuf::from("documents/b"), Change::RemoveFile),
-        (PathBuf::from("documents/a"), Change::Write),
-        (PathBuf::from("keys"), Change::RemoveDirectory),
+        (PathBuf::from("linked"), RestoreChange::RemoveDirectory),
+        (PathBuf::from("documents/b"), RestoreChange::RemoveFile),
+        (PathBuf::from("documents/a"), RestoreChange::Write),
+        (PathBuf::from("keys"), RestoreChange::RemoveDirectory),
     ];
     assert_eq!(changes.into_inner(), expected);
 }

@@ -5,10 +5,10 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host::executor::peer_fetch;
-use aegis_updates_host::executor::peer_fetch::FetchTarget;
-use aegis_updates_host_release::binary::fetch::download::Downloaded;
-use aegis_updates_host_release::binary::{Client, Error, FetchConfig, Limits, download_binary};
+use aegis_updates_host::testing::{FetchTarget, fetch_from_peer};
+use aegis_updates_host_release::{
+    BinaryError, Client, Downloaded, FetchConfig, Limits, download_binary,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::plans::origins::Origins;
@@ -49,7 +49,7 @@ fn client(allowed: &[&str]) -> Client {
 }
 
 /// Downloads the test binary, allowing only `http://` URLs.
-async fn fetch(url: &str, directory: &Path, limits: &Limits) -> Result<Downloaded, Error> {
+async fn fetch(url: &str, directory: &Path, limits: &Limits) -> Result<Downloaded, BinaryError> {
     let client = client(&["http://127.0.0.1/", "http://"]);
     download_binary(&client, url, directory, &Digest::of(&bytes()), limits).await
 }
@@ -97,36 +97,40 @@ async fn download_is_cached_by_digest() {
 async fn bad_responses_leave_no_completed_file() {
     pace_clock();
     let origin = Origin::start().await;
-    type Check = fn(&Error) -> bool;
+    type Check = fn(&BinaryError) -> bool;
     // Each case has a file name, the origin's behavior, the expected error code and a check of the
     // error.
     let cases: Vec<(&str, Mode, &str, Check)> = vec![
         ("404", Mode::Status(404), "origin_refused", |error| {
-            matches!(error, Error::OriginRefused { status: 404, .. }) && !error.is_worth_a_retry()
+            matches!(error, BinaryError::OriginRefused { status: 404, .. })
+                && !error.is_worth_a_retry()
         }),
         ("500", Mode::Status(500), "origin_refused", |error| {
-            matches!(error, Error::OriginRefused { status: 500, .. }) && error.is_worth_a_retry()
+            matches!(error, BinaryError::OriginRefused { status: 500, .. })
+                && error.is_worth_a_retry()
         }),
         ("short", Mode::Truncated, "origin_unreachable", |error| {
-            matches!(error, Error::Origin { .. })
+            matches!(error, BinaryError::Origin { .. })
         }),
         ("endless", Mode::Endless, "download_too_large", |error| {
-            matches!(error, Error::TooLarge { .. })
+            matches!(error, BinaryError::TooLarge { .. })
         }),
         (
             "drip",
             Mode::Drip(Duration::from_millis(20)),
             "download_too_slow",
-            |error| matches!(error, Error::TooSlow { .. }),
+            |error| matches!(error, BinaryError::TooSlow { .. }),
         ),
         ("silent", Mode::Unresponsive, "download_too_slow", |error| {
-            matches!(error, Error::TooSlow { received: 0, .. })
+            matches!(error, BinaryError::TooSlow { received: 0, .. })
         }),
         (
             "loop",
             Mode::Redirect("/loop".to_owned()),
             "redirects_endless",
-            |error| matches!(error, Error::TooManyRedirects { .. }) && !error.is_worth_a_retry(),
+            |error| {
+                matches!(error, BinaryError::TooManyRedirects { .. }) && !error.is_worth_a_retry()
+            },
         ),
     ];
     for (name, mode, code, is_expected_error) in cases {
@@ -183,7 +187,7 @@ async fn oversized_file_is_rejected_before_download() {
         ..limits()
     };
     let error = fetch(&url, directory.path(), &small).await.unwrap_err();
-    assert!(matches!(error, Error::TooLarge { .. }), "{error:?}");
+    assert!(matches!(error, BinaryError::TooLarge { .. }), "{error:?}");
 
     // Reading this file would exceed the deadline, so it must be rejected by its size alone.
     let huge = Limits {
@@ -197,7 +201,10 @@ async fn oversized_file_is_rejected_before_download() {
     let url = format!("file://{}/server", source_dir.path().display());
     let (client, expected) = (client(&["file://"]), Digest::of(b""));
     let error = download_binary(&client, &url, directory.path(), &expected, &huge).await;
-    assert!(matches!(error, Err(Error::TooLarge { .. })), "{error:?}");
+    assert!(
+        matches!(error, Err(BinaryError::TooLarge { .. })),
+        "{error:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -212,7 +219,10 @@ async fn slow_download_hits_overall_deadline() {
         ..strict_limits()
     };
     let error = fetch(&url, directory.path(), &lenient).await.unwrap_err();
-    assert!(matches!(error, Error::DeadlinePassed { .. }), "{error:?}");
+    assert!(
+        matches!(error, BinaryError::DeadlinePassed { .. }),
+        "{error:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -239,8 +249,14 @@ async fn concurrent_download_of_same_artifact_is_rejected() {
         fetch(&normal_url, directory.path(), &limits).await
     };
     let (first, second) = tokio::join!(first, second);
-    assert!(matches!(second, Err(Error::Busy { .. })), "{second:?}");
-    assert!(matches!(first, Err(Error::TooSlow { .. })), "{first:?}");
+    assert!(
+        matches!(second, Err(BinaryError::Busy { .. })),
+        "{second:?}"
+    );
+    assert!(
+        matches!(first, Err(BinaryError::TooSlow { .. })),
+        "{first:?}"
+    );
     assert!(
         fetch(&normal_url, directory.path(), &limits)
             .await
@@ -258,7 +274,7 @@ async fn file_url_requires_its_own_allowlist_entry() {
     fs::write(&file, bytes()).unwrap();
     let url = format!("file://{}", file.display());
     let error = fetch(&url, directory.path(), &limits()).await.unwrap_err();
-    assert!(matches!(error, Error::UrlNotAllowed(_)), "{error:?}");
+    assert!(matches!(error, BinaryError::UrlNotAllowed(_)), "{error:?}");
     let directory_client = client(&[&format!("file://{}", source_dir.path().display())]);
     let expected = Digest::of(&bytes());
     let result = download_binary(
@@ -308,8 +324,7 @@ async fn member_sending_wrong_bytes_is_skipped() {
         let directory = tempfile::tempdir().unwrap();
         let target = FetchTarget::Binary(Digest::of(&bytes()));
         let limits = limits();
-        let download =
-            peer_fetch::fetch(&cluster, &client, &url, directory.path(), target, &limits);
+        let download = fetch_from_peer(&cluster, &client, &url, directory.path(), target, &limits);
         assert_eq!(fs::read(download.await.unwrap().path).unwrap(), bytes());
         assert_eq!(origin.request_count("server"), origin_reads);
     }
@@ -327,7 +342,7 @@ async fn pruned_upload_is_fetched_from_another_member() {
     let directory = tempfile::tempdir().unwrap();
     let fetch = async |cluster: &FakeCluster| {
         let path = directory.path();
-        peer_fetch::fetch(cluster, &client, "upload://n1", path, target, &limits).await
+        fetch_from_peer(cluster, &client, "upload://n1", path, target, &limits).await
     };
     let message = fetch(&cluster).await.unwrap_err().to_string();
     assert!(message.contains("--file"), "{message}");

@@ -8,13 +8,10 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use aegis_updates_host::agent::driver::Driver;
-use aegis_updates_host::agent::effects::HostEffects;
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_host::testing::HostEffects;
+use aegis_updates_host::{Driver, ReadinessState, ReadinessSwitch};
+use aegis_updates_host_database::AdapterError;
+use aegis_updates_host_os::{BootClock, files, since_boot_ms};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::fleet::intent::Goal;
@@ -76,7 +73,7 @@ impl ModelHost {
         host.staged.insert(binary("1.1.0").digest);
         Arc::new(Self {
             cluster: Arc::new(FakeCluster::new()),
-            switch: ReadinessSwitch::new(State::Ready, "as before"),
+            switch: ReadinessSwitch::new(ReadinessState::Ready, "as before"),
             inner: Mutex::new(Inner {
                 persisted_ledger: Ledger::new("n1".parse().unwrap()),
                 disk_full_at: None,
@@ -166,7 +163,7 @@ impl HostEffects for ModelHost {
             sleep(5 * WRITE_DELAY).await;
             let mut inner = self.inner();
             inner.check_in_ledger(effect, "at the end of");
-            inner.host.apply(effect, boot_clock::now_ms())
+            inner.host.apply(effect, since_boot_ms())
         })
     }
 
@@ -178,7 +175,7 @@ impl HostEffects for ModelHost {
             .into_iter()
             .find(|known| Some(known.digest) == inner.host.running);
         let probe = HealthProbe {
-            at_ms: boot_clock::now_ms(),
+            at_ms: since_boot_ms(),
             database: Database {
                 digest: inner.host.running,
                 installed: Some(inner.host.installed),
@@ -218,7 +215,7 @@ impl HostEffects for ModelHost {
         Box::pin(async move { sample_of(ledger, probe, ledger.ready) })
     }
 
-    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>> {
         Box::pin(async { Ok(()) })
     }
 }
@@ -270,7 +267,7 @@ async fn wrong_probe_port_does_not_drain_database() {
     wait_until(
         NODE_TIMEOUT,
         "the database's own health check applies",
-        async || model.switch.current().state == State::Drained,
+        async || model.switch.current().state == ReadinessState::Drained,
     )
     .await;
 }
@@ -286,7 +283,7 @@ async fn slow_probe_of_a_hung_database_is_not_discarded() {
     tokio::spawn(model.clone().drive(stopped));
     sleep(Duration::from_secs(90)).await;
     wait_until(2 * NODE_TIMEOUT, "the node leaves rotation", async || {
-        model.switch.current().state == State::Drained
+        model.switch.current().state == ReadinessState::Drained
     })
     .await;
 }
@@ -308,12 +305,12 @@ async fn responding_database_stays_ready_without_visible_process() {
     };
     assert_eq!(
         wait_for_reason("the database is healthy").await,
-        State::Ready
+        ReadinessState::Ready
     );
     model.inner().passes_health_check = false;
     assert_eq!(
         wait_for_reason("the database is not healthy").await,
-        State::Drained
+        ReadinessState::Drained
     );
 }
 

@@ -14,16 +14,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host::agent::effects::HostEffects;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host::supervisor::{BuiltinManager, SupervisorSettings};
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::storage::digests::DigestCache;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_release::binary::FetchConfig;
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host::testing::HostEffects;
+use aegis_updates_host::{
+    BuiltinManager, Executor, HostPaths, LedgerFile, ReadinessState, ReadinessSwitch,
+    SupervisorSettings,
+};
+use aegis_updates_host_os::{DigestCache, ExecutorLock, since_boot_ms};
+use aegis_updates_host_release::{FetchConfig, Keyring};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_node::host_machine::{
@@ -186,9 +183,7 @@ async fn swap_does_not_read_the_binary() {
         .unwrap();
     // Measure the swap and the next health probe. `false` means that the node is not drained.
     let (before, started) = (bytes_read(), Instant::now());
-    host.swap(digest, boot_clock::now_ms() + LEASE_MS)
-        .await
-        .unwrap();
+    host.swap(digest, since_boot_ms() + LEASE_MS).await.unwrap();
     let health = host.executor.probe(false, SHORT_TIMEOUT).await;
     let bytes_read = bytes_read() - before;
     println!("the swap and the probe took {:?}", started.elapsed());
@@ -218,15 +213,10 @@ async fn swap_requires_unexpired_lease() {
     let host = ExecutorFixture::new();
     let digest = host.stage(NEW);
     host.prepare(digest, LONG_TIMEOUT).await.unwrap();
-    let failure = host
-        .swap(digest, boot_clock::now_ms() - 1)
-        .await
-        .unwrap_err();
+    let failure = host.swap(digest, since_boot_ms() - 1).await.unwrap_err();
     assert_eq!(failure.kind, FailureKind::LeaseExpired);
     assert_eq!(host.installed(), OLD);
-    host.swap(digest, boot_clock::now_ms() + LEASE_MS)
-        .await
-        .unwrap();
+    host.swap(digest, since_boot_ms() + LEASE_MS).await.unwrap();
     assert_eq!(host.installed(), NEW);
 }
 
@@ -247,9 +237,7 @@ async fn prepare_times_out_on_slow_disk_and_reads_once() {
     });
     timeout(NODE_TIMEOUT, writer_task).await.unwrap().unwrap();
     host.prepare(digest, LONG_TIMEOUT).await.unwrap();
-    host.swap(digest, boot_clock::now_ms() + LEASE_MS)
-        .await
-        .unwrap();
+    host.swap(digest, since_boot_ms() + LEASE_MS).await.unwrap();
     assert_eq!(host.installed(), NEW);
 }
 
@@ -315,7 +303,7 @@ async fn database_without_visible_process_is_sampled_as_healthy() {
     let process_problem = probe.process_error.clone().unwrap();
     assert_contains(&process_problem, &["no process running"]);
     let ledger = Ledger::new("n1".parse().unwrap());
-    let switch = ReadinessSwitch::new(State::Ready, "as before");
+    let switch = ReadinessSwitch::new(ReadinessState::Ready, "as before");
     let sample = host.executor.sample(&ledger, &probe, &switch).await;
     assert!(
         sample.healthy,

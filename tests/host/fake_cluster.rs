@@ -5,8 +5,8 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_host::cluster_link::{ClusterLink, Piece, ProposalError};
-use aegis_updates_host_database::adapter::Peer;
+use aegis_updates_host::{ClusterLink, Piece, ProposalError};
+use aegis_updates_host_database::Peer;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{Generation, NodeName, PlanId};

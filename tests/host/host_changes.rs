@@ -13,12 +13,11 @@ use std::os::unix::net::UnixStream;
 use std::pin::pin;
 use std::time::Duration;
 
-use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
+use aegis_updates_host::testing::{DesiredState, SupervisorStatus, write_allowlist};
 use aegis_updates_host_managers::ProcessManager;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::system::session::Owner;
-use aegis_updates_host_release::binary::{
+use aegis_updates_host_os::{Owner, proc};
+use aegis_updates_host_release::{
     Running as Source, apply_binary, backup_current_binary, prepare, require_writable,
 };
 use aegis_updates_model::base::digest::Digest;
@@ -154,7 +153,8 @@ async fn last_good_binary_runs_after_external_install() {
     let accepted = [before.digest, host.installed_digest()];
     write_allowlist(&host.settings.data_dir, &accepted).unwrap();
     kill(host.running().await.identity.pid);
-    let is_accepted = |status: &Status| status.problem.is_none() && status.database.is_some();
+    let is_accepted =
+        |status: &SupervisorStatus| status.problem.is_none() && status.database.is_some();
     host.wait_status("the accepted file runs", is_accepted)
         .await;
     assert_eq!(host.running().await.digest, host.installed_digest());

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_host_release::LocalRepository;
 use aegis_updates_model::releases::platform;
 
 use super::threats::{NOW, RepositoryFixture, binary};

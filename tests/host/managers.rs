@@ -9,14 +9,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_managers::service::relocation;
-use aegis_updates_host_managers::{ExternalManager, Pm2, ProcessManager, Systemd};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_release::binary::install::running::copy_running_binary;
-use aegis_updates_host_release::binary::{apply_binary, prepare};
+use aegis_updates_host_managers::pm2::Pm2;
+use aegis_updates_host_managers::systemd::Systemd;
+use aegis_updates_host_managers::{
+    DetectedManager, ExternalManager, ProcessManager, check_movable, detect_manager,
+};
+use aegis_updates_host_os::{Install, ProcessIdentity, proc};
+use aegis_updates_host_release::{apply_binary, copy_running_binary, prepare};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
@@ -126,7 +125,7 @@ async fn pm2_database_is_swapped_and_restarted() {
         (proc::command_line(pid).unwrap().split_off(1), variables)
     };
     let (expected, own) = (launch(before.pid), host.root.path().join("own/db"));
-    relocation::check_movable(before.pid).unwrap();
+    check_movable(before.pid).unwrap();
     copy_running_binary(before.pid, &own).await.unwrap();
     let install = Install::from(&own).with_shared(Some(path.clone()));
     let manager = ExternalManager::new(

@@ -6,15 +6,10 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use aegis_updates_host::agent::effects::HostEffects;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::executor::{Executor, HookRunner, Hooks, HostPaths};
-use aegis_updates_host::supervisor::DesiredState;
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_release::binary::{FetchConfig, find_any_prepared};
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host::testing::{DesiredState, HostEffects};
+use aegis_updates_host::{Executor, HookRunner, Hooks, HostPaths, LedgerFile};
+use aegis_updates_host_os::{ExecutorLock, since_boot_ms, start_lock};
+use aegis_updates_host_release::{FetchConfig, Keyring, find_any_prepared};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::plans::spec::Binary;
@@ -169,7 +164,7 @@ async fn assert_agreement(steps: impl IntoIterator<Item = Step>) {
         // A wait that times out has no other way to show the sequence.
         print!("{step:?}, ");
         if let Some(effect) = real.effect(step) {
-            let expected = model.apply(&effect, boot_clock::now_ms());
+            let expected = model.apply(&effect, since_boot_ms());
             let mut actual = real.executor.run(&effect, &Default::default()).await;
             if let Ok(EffectOutput::Started { process, .. }) = &mut actual {
                 *process = real.renumber(*process);

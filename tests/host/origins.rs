@@ -8,12 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_release::binary::{
-    Client, Error, FetchConfig, Limits, download_binary, published_digest,
+use aegis_updates_host_release::{
+    BinaryError, Client, FetchConfig, Limits, download_binary, published_digest,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::Origins;
-use aegis_updates_server::http::transport::certificate::Certificate;
+use aegis_updates_server::testing::Certificate;
 use aegis_updates_testbed::support::origin::{Mode, Origin};
 use aegis_updates_testbed::support::paced_clock::pace_clock;
 use aegis_updates_testbed::support::ports::lease;
@@ -28,7 +28,7 @@ const FILE: &[u8] = b"a release";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Downloads `FILE` from `url` with this URL allowlist, and returns the bytes.
-async fn fetch(allowed: &[&str], config: &FetchConfig, url: &str) -> Result<Vec<u8>, Error> {
+async fn fetch(allowed: &[&str], config: &FetchConfig, url: &str) -> Result<Vec<u8>, BinaryError> {
     let directory = tempfile::tempdir().unwrap();
     let client = Client::new(Origins::parse(allowed).unwrap(), config, CONNECT_TIMEOUT)?;
     let (expected, limits) = (Digest::of(FILE), Limits::default());

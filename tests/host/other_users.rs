@@ -10,16 +10,14 @@ use std::process::{Command, Stdio};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use aegis_updates_host::supervisor::log;
-use aegis_updates_host_database::adapter::aegis::Credentials;
-use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::installation::{marker, start_lock};
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::digests::DigestCache;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_release::binary::archive::release_dirs;
-use aegis_updates_host_release::binary::{Running, apply_binary, backup_current_binary, prepare};
+use aegis_updates_host::testing::{open_log, rotate_log, tail_log};
+use aegis_updates_host_database::aegis::Credentials;
+use aegis_updates_host_managers::{DetectedManager, detect_manager};
+use aegis_updates_host_os::installation::marker;
+use aegis_updates_host_os::{DigestCache, Install, Launch, files, start_lock};
+use aegis_updates_host_release::{
+    Running, apply_binary, backup_current_binary, prepare, release_dirs,
+};
 use aegis_updates_model::base::digest::Digest;
 
 const USER: u32 = 65_534;
@@ -156,7 +154,7 @@ fn pipe_and_huge_file_do_not_block_a_read() {
     let (sender, receiver) = mpsc::channel();
     std::thread::spawn(move || {
         files::sync_parent(&pipe.join("db")).unwrap_err();
-        log::open(&pipe).unwrap();
+        open_log(&pipe).unwrap();
         sender.send([reads(&pipe), reads(&linked), reads(&huge)])
     });
     assert_eq!(
@@ -215,12 +213,12 @@ fn log_is_not_written_through_a_link() {
         tree.link("home/a", USER, "../system/db"),
         tree.link("home/b", USER, "../system/new"),
     ] {
-        log::open(&path).unwrap().write_all(b"output").unwrap();
-        assert!(!log::rotate(&path, 1, 2).unwrap_or(false));
+        open_log(&path).unwrap().write_all(b"output").unwrap();
+        assert!(!rotate_log(&path, 1, 2).unwrap_or(false));
     }
-    log::tail(&tree.link("home/c", USER, "../system").join("db"), 1).unwrap_err();
+    tail_log(&tree.link("home/c", USER, "../system").join("db"), 1).unwrap_err();
     tree.link("home/log.1", USER, "../system/db");
-    assert!(log::rotate(&tree.file("home/log", USER, 0o644), 1, 2).unwrap());
+    assert!(rotate_log(&tree.file("home/log", USER, 0o644), 1, 2).unwrap());
     tree.assert_system_is_untouched();
 }
 
@@ -228,7 +226,7 @@ fn log_is_not_written_through_a_link() {
 #[ignore = "needs root: cargo xtask test --real"]
 fn rotated_log_is_not_set_uid() {
     let tree = Tree::new();
-    log::rotate(&tree.file("home/log", USER, 0o4755), 1, 2).unwrap();
+    rotate_log(&tree.file("home/log", USER, 0o4755), 1, 2).unwrap();
     assert_eq!(owner_and_mode(&tree.path("home/log.1")), (0, 0o644));
 }
 

@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aegis_updates_host_managers::{ExternalManager, Pm2, ProcessManager as _, StopMethod};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_managers::pm2::Pm2;
+use aegis_updates_host_managers::{ExternalManager, ProcessManager as _, StopMethod};
+use aegis_updates_host_os::{Install, proc};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::settings::Edit;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;

@@ -4,9 +4,9 @@
 use std::fs;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::Peer;
-use aegis_updates_host_database::adapter::http::{CommandRunner, Connection, Http};
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_database::Peer;
+use aegis_updates_host_database::http::{CommandRunner, Connection, Http};
+use aegis_updates_host_os::proc;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;

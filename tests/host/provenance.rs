@@ -7,8 +7,8 @@
 
 use std::fs;
 
-use aegis_updates_host_release::binary::FetchConfig;
-use aegis_updates_host_release::trust::keys::signature;
+use aegis_updates_host_release::FetchConfig;
+use aegis_updates_host_release::keys::signature;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::releases::certificate::{Certificate, pre_auth_encoding};
 use aegis_updates_model::releases::manifest::Manifest;

@@ -7,9 +7,9 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host_release::binary::archive::select_binary;
-use aegis_updates_host_release::binary::{
-    Client, Error, FetchConfig, Limits, download_binary, published_digest,
+use aegis_updates_host_release::archive::select_binary;
+use aegis_updates_host_release::{
+    BinaryError, Client, FetchConfig, Limits, download_binary, published_digest,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::Origins;
@@ -161,7 +161,7 @@ async fn checksum_is_found_in_any_combination_of_name_form_and_encoding() {
         if path.ends_with(".txt") {
             let other = published_digest(&client, &origin.url(&format!("{round}/other"))).await;
             assert!(
-                matches!(other, Err(Error::NotPublished { .. })),
+                matches!(other, Err(BinaryError::NotPublished { .. })),
                 "{other:?}"
             );
         }
@@ -199,7 +199,7 @@ async fn download_fails_on_a_long_or_repeated_retry_after() {
         let (result, requests) =
             download_rate_limited(StatusCode::TOO_MANY_REQUESTS, retry_after, 10).await;
         assert!(
-            matches!(result, Err(Error::OriginRefused { status: 429, .. })),
+            matches!(result, Err(BinaryError::OriginRefused { status: 429, .. })),
             "{result:?}"
         );
         assert_eq!(requests.len(), request_count, "{retry_after}");
@@ -212,7 +212,7 @@ async fn download_rate_limited(
     status: StatusCode,
     retry_after: &'static str,
     rejections: usize,
-) -> (Result<(), Error>, Vec<Instant>) {
+) -> (Result<(), BinaryError>, Vec<Instant>) {
     let requests = Arc::new(Mutex::new(Vec::new()));
     let recorded = requests.clone();
     let respond = async move |headers: HeaderMap| {

@@ -5,7 +5,7 @@
 //! `RepositoryFixture` starts with release 1.0.0 signed. Offers are ordered newest first, and
 //! `YEAR` is the validity period of new metadata.
 
-use aegis_updates_host_release::trust::editor::LocalRepository;
+use aegis_updates_host_release::LocalRepository;
 use aegis_updates_model::releases::breaking_changes::{Kind, declared};
 use aegis_updates_model::releases::manifest::Manifest;
 use aegis_updates_model::releases::repository::Repository;

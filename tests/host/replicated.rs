@@ -4,18 +4,15 @@ use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
-use aegis_updates_host::agent::effects::HostEffects;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::availability::readiness::{self, ReadinessSwitch};
-use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host::protection::launcher::Helper;
-use aegis_updates_host::protection::{Protector, Site};
-use aegis_updates_host::supervisor::{BuiltinManager, SupervisorSettings};
-use aegis_updates_host_database::adapter::{Adapter, Http};
-use aegis_updates_host_database::copies::{DataDir, Store};
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_release::binary::FetchConfig;
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host::testing::HostEffects;
+use aegis_updates_host::{
+    BuiltinManager, Executor, Helper, HostPaths, LedgerFile, Protector, ReadinessState,
+    ReadinessSwitch, Site, SupervisorSettings,
+};
+use aegis_updates_host_database::http::Http;
+use aegis_updates_host_database::{Adapter, CopyStore, DataDir};
+use aegis_updates_host_os::ExecutorLock;
+use aegis_updates_host_release::{FetchConfig, Keyring};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::fleet::intent::Goal;
@@ -59,7 +56,7 @@ pub fn site(root: &Path, port: &Port, settings: Value) -> Site {
         configured_launch: Arc::new(|| None),
         carries_secrets: false,
         clients_wait: true,
-        readiness: ReadinessSwitch::new(readiness::State::Ready, ""),
+        readiness: ReadinessSwitch::new(ReadinessState::Ready, ""),
         digests: Arc::default(),
     }
 }
@@ -110,7 +107,7 @@ async fn rollback_ignores_the_copy_of_an_earlier_release() {
     let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
     let (root, binary) = (directory.path(), Digest::of(b"old"));
     fs::create_dir_all(root.join(format!("data/.aegis-updates/p-1-{binary}/log"))).unwrap();
-    Store::create(
+    CopyStore::create(
         &DataDir::open(&root.join("data"), None).unwrap(),
         &root.join("daemon"),
     )

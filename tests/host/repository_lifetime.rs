@@ -5,8 +5,8 @@ use std::fs;
 use std::slice::from_ref;
 
 use aegis_updates_cluster::advice::repository_expiry;
-use aegis_updates_host_release::trust::editor::LocalRepository;
-use aegis_updates_host_release::trust::keys::keygen;
+use aegis_updates_host_release::LocalRepository;
+use aegis_updates_host_release::keys::keygen;
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::releases::manifest::Manifest;
 use jiff::Timestamp;

@@ -8,10 +8,8 @@
 use std::fs;
 use std::slice::from_ref;
 
-use aegis_updates_host_release::binary::FetchConfig;
-use aegis_updates_host_release::trust::Keyring;
-use aegis_updates_host_release::trust::editor::LocalRepository;
-use aegis_updates_host_release::trust::keys::keygen;
+use aegis_updates_host_release::keys::keygen;
+use aegis_updates_host_release::{FetchConfig, Keyring, LocalRepository};
 use aegis_updates_model::releases::repository::Repository;
 
 use super::threats::{NOW, RepositoryFixture, YEAR, binary, manifest};

@@ -3,14 +3,13 @@
 
 use std::fs;
 
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_release::binary::probe::Probe;
-use aegis_updates_host_release::binary::{Error, stage_binary};
+use aegis_updates_host_os::ExecutorLock;
+use aegis_updates_host_release::{BinaryError, BinaryProbe, stage_binary};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_testbed::releases::Recipe;
 
-fn help_probe() -> Probe {
-    Probe::new(vec!["--help".to_owned()])
+fn help_probe() -> BinaryProbe {
+    BinaryProbe::new(vec!["--help".to_owned()])
 }
 
 #[tokio::test]
@@ -34,7 +33,7 @@ async fn staging_rejects_truncated_and_wrong_architecture_binaries() {
     let error = stage_binary(&path, &Digest::of(&whole[..whole.len() / 2]))
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::Truncated { .. }), "{error}");
+    assert!(matches!(error, BinaryError::Truncated { .. }), "{error}");
 
     let mut foreign = whole;
     // Set the ELF `e_machine` field to the other architecture: 62 is x86-64, and 183 is AArch64.
@@ -49,7 +48,7 @@ async fn staging_rejects_truncated_and_wrong_architecture_binaries() {
         .await
         .unwrap_err();
     assert!(
-        matches!(error, Error::WrongMachine { found, .. } if found == other),
+        matches!(error, BinaryError::WrongMachine { found, .. } if found == other),
         "{error}"
     );
 }
@@ -66,7 +65,7 @@ async fn crashing_binary_fails_the_probe() {
     let staged = stage_binary(&path, &Digest::of(&broken)).await.unwrap();
     let error = help_probe().run(&staged.path, None).await.unwrap_err();
     assert!(
-        matches!(&error, Error::ProbeFailed { outcome, .. } if outcome.contains("signal")),
+        matches!(&error, BinaryError::ProbeFailed { outcome, .. } if outcome.contains("signal")),
         "{error}"
     );
 }

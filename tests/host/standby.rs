@@ -4,7 +4,7 @@ use std::fs;
 use std::net::TcpListener;
 use std::sync::Arc;
 
-use aegis_updates_host::protection::Protector;
+use aegis_updates_host::Protector;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::data::replication::Note;
 use aegis_updates_node::host_machine::DataEffect;

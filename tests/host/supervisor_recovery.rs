@@ -3,14 +3,11 @@
 
 use std::sync::Arc;
 
-use aegis_updates_host::agent::driver::Driver;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::executor::{Executor, HostPaths};
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::system::boot_clock::BootClock;
-use aegis_updates_host_release::binary::FetchConfig;
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host::{
+    Driver, Executor, HostPaths, LedgerFile, ReadinessState, ReadinessSwitch,
+};
+use aegis_updates_host_os::{BootClock, ExecutorLock};
+use aegis_updates_host_release::{FetchConfig, Keyring};
 use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_node::host_machine::{Host as Machine, Ledger};
 use aegis_updates_testbed::releases::Recipe;
@@ -44,7 +41,7 @@ fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
         host: Machine::new(Ledger::new("n1".parse().unwrap())),
         effects: Arc::new(effects),
         link: cluster.clone(),
-        readiness: ReadinessSwitch::new(State::Ready, "as before"),
+        readiness: ReadinessSwitch::new(ReadinessState::Ready, "as before"),
         clock: BootClock::read().unwrap(),
     }
 }

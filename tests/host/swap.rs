@@ -9,8 +9,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aegis_updates_host_release::binary::{
-    Applied, Error, apply_binary, discard, prepare, prepared,
+use aegis_updates_host_release::{
+    Applied, BinaryError, apply_binary, discard_prepared, find_prepared, prepare,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
@@ -142,14 +142,14 @@ async fn swap_resumes_from_prepared_file() {
     let fixture = SwapFixture::new();
     let digest = Digest::of(NEW);
     // `prepared` finds an existing prepared file, but only if it has the requested digest.
-    let existing = prepared(&fixture.install_path, &digest).await.unwrap();
+    let existing = find_prepared(&fixture.install_path, &digest).await.unwrap();
     assert!(existing.is_none());
     let prepared_binary = prepare(&fixture.source, &fixture.install_path, &digest)
         .await
         .unwrap();
-    let existing = prepared(&fixture.install_path, &digest).await.unwrap();
+    let existing = find_prepared(&fixture.install_path, &digest).await.unwrap();
     assert_eq!(existing.map(|existing| existing.digest()), Some(digest));
-    let other = prepared(&fixture.install_path, &Digest::of(OLD)).await;
+    let other = find_prepared(&fixture.install_path, &Digest::of(OLD)).await;
     assert!(other.unwrap().is_none());
     // Repeating the swap is harmless.
     apply_binary(&prepared_binary).await.unwrap();
@@ -158,7 +158,7 @@ async fn swap_resumes_from_prepared_file() {
         Applied::AlreadyInstalled
     );
     assert_eq!(fs::read(&fixture.install_path).unwrap(), NEW);
-    discard(&fixture.install_path).await.unwrap();
+    discard_prepared(&fixture.install_path).await.unwrap();
 }
 
 #[tokio::test]
@@ -167,8 +167,8 @@ async fn discard_removes_prepared_file_and_keeps_installed() {
     prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
         .await
         .unwrap();
-    discard(&fixture.install_path).await.unwrap();
-    discard(&fixture.install_path).await.unwrap();
+    discard_prepared(&fixture.install_path).await.unwrap();
+    discard_prepared(&fixture.install_path).await.unwrap();
     assert!(!fixture.prepared_path().exists());
     assert_eq!(fs::read(&fixture.install_path).unwrap(), OLD);
 }
@@ -180,7 +180,10 @@ async fn prepare_rejects_digest_mismatch() {
     let error = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::DigestMismatch { .. }), "{error}");
+    assert!(
+        matches!(error, BinaryError::DigestMismatch { .. }),
+        "{error}"
+    );
     assert!(!fixture.prepared_path().exists());
 }
 
@@ -241,6 +244,6 @@ async fn symlinked_install_path_is_rejected() {
     let error = prepare(&fixture.source, &link, &Digest::of(NEW))
         .await
         .unwrap_err();
-    assert!(matches!(error, Error::NotPlain { .. }), "{error}");
+    assert!(matches!(error, BinaryError::NotPlain { .. }), "{error}");
     assert_eq!(error.class(), Class::ApplyFailed);
 }

@@ -12,12 +12,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host::supervisor::{self, BuiltinManager, Status, SupervisorSettings};
-use aegis_updates_host_database::adapter::{Adapter, Aegis, RejoinEvidence, aegis};
+use aegis_updates_host::testing::{SupervisorReply, SupervisorStatus};
+use aegis_updates_host::{BuiltinManager, SupervisorSettings, run_supervisor};
+use aegis_updates_host_database::aegis::Aegis;
+use aegis_updates_host_database::{Adapter, RejoinEvidence, aegis};
 use aegis_updates_host_managers::{ProcessManager, RunningProcess};
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::{DigestCache, ProcessIdentity, proc};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_node::host_machine::LaunchConfig;
@@ -98,7 +98,7 @@ impl TestHost {
         running.unwrap().expect("the database is not running")
     }
 
-    pub async fn status(&self) -> Status {
+    pub async fn status(&self) -> SupervisorStatus {
         self.manager.status().await.unwrap()
     }
 
@@ -106,8 +106,8 @@ impl TestHost {
     pub async fn wait_status(
         &self,
         description: &str,
-        predicate: impl Fn(&Status) -> bool,
-    ) -> Status {
+        predicate: impl Fn(&SupervisorStatus) -> bool,
+    ) -> SupervisorStatus {
         wait_until(NODE_TIMEOUT, description, async || {
             self.manager
                 .status()
@@ -119,8 +119,9 @@ impl TestHost {
     }
 
     /// Waits until another process has replaced `previous`.
-    pub async fn wait_for_restart(&self, previous: &RunningProcess) -> Status {
-        let is_new = |status: &Status| status.database.is_some_and(|it| it != previous.identity);
+    pub async fn wait_for_restart(&self, previous: &RunningProcess) -> SupervisorStatus {
+        let is_new =
+            |status: &SupervisorStatus| status.database.is_some_and(|it| it != previous.identity);
         self.wait_status("the database has restarted", is_new).await
     }
 
@@ -175,13 +176,13 @@ pub fn kill(pid: u32) {
 }
 
 /// Requests the supervisor's status over its socket, with blocking I/O.
-fn query_status(data_dir: &Path) -> Option<Status> {
+fn query_status(data_dir: &Path) -> Option<SupervisorStatus> {
     let mut stream = UnixStream::connect(data_dir.join("supervisor.sock")).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
     stream.write_all(b"{\"verb\":\"status\"}\n").ok()?;
     let mut line = String::new();
     BufReader::new(stream).read_line(&mut line).ok()?;
-    let reply: supervisor::Reply = serde_json::from_str(&line).ok()?;
+    let reply: SupervisorReply = serde_json::from_str(&line).ok()?;
     Some(reply.status)
 }
 
@@ -247,7 +248,7 @@ async fn supervisor_body() {
         let settings = read_settings(&path);
         let reload_settings = move || Ok(read_settings(&path));
         let load_adapter = || Err(anyhow::anyhow!("this host has no configuration file"));
-        supervisor::run(settings, Arc::new(reload_settings), Arc::new(load_adapter))
+        run_supervisor(settings, Arc::new(reload_settings), Arc::new(load_adapter))
             .await
             .unwrap();
     }

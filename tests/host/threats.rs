@@ -14,11 +14,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_release::binary::{Client, FetchConfig};
-use aegis_updates_host_release::trust::editor::LocalRepository;
-use aegis_updates_host_release::trust::keys::keygen;
-use aegis_updates_host_release::trust::transport::MetadataSource;
-use aegis_updates_host_release::trust::{Error, Keyring, VerifiedRepository};
+use aegis_updates_host_release::keys::keygen;
+use aegis_updates_host_release::{
+    Client, FetchConfig, Keyring, LocalRepository, MetadataSource, TrustError, VerifiedRepository,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_model::plans::spec::Binary;
@@ -160,7 +159,7 @@ impl RepositoryFixture {
         &self,
         repository: &Repository,
         wall_ms: u64,
-    ) -> Result<VerifiedRepository, Error> {
+    ) -> Result<VerifiedRepository, TrustError> {
         let origins = Origins::parse(["file://"]).unwrap();
         let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(1)).unwrap();
         self.keyring
@@ -172,7 +171,7 @@ impl RepositoryFixture {
     pub async fn read_copied(
         &self,
         files: BTreeMap<String, String>,
-    ) -> Result<VerifiedRepository, Error> {
+    ) -> Result<VerifiedRepository, TrustError> {
         let repository = self.pinned("repository");
         let files = MetadataSource::InMemory(files.into());
         self.keyring.read_repository(&repository, files, NOW).await
@@ -223,7 +222,7 @@ impl RepositoryFixture {
     }
 }
 
-fn format_error(error: &Error) -> String {
+fn format_error(error: &TrustError) -> String {
     format!("{}: {error}", error.code())
 }
 
@@ -256,7 +255,7 @@ async fn repository_with_foreign_root_is_rejected() {
         .await
         .map(|result| result.releases);
     assert!(
-        matches!(rejection, Err(Error::Untrusted { .. })),
+        matches!(rejection, Err(TrustError::Untrusted { .. })),
         "{rejection:?}"
     );
     // A host without a root trusts the first one that it receives.
@@ -301,7 +300,10 @@ async fn freeze_attack_with_expired_metadata_is_rejected() {
     );
     let expired_result = fixture.read_at(&pinned, result.expires_wall_ms).await;
     let rejection = expired_result.map(|result| result.releases).unwrap_err();
-    assert!(matches!(rejection, Error::Expired { .. }), "{rejection}");
+    assert!(
+        matches!(rejection, TrustError::Expired { .. }),
+        "{rejection}"
+    );
     assert_eq!(rejection.code(), "metadata_expired");
     assert!(
         rejection.to_string().contains("release renew"),
@@ -313,7 +315,7 @@ async fn freeze_attack_with_expired_metadata_is_rejected() {
     let staged = fixture
         .keyring
         .verify_release(&old, None, Some(&stored), result.expires_wall_ms);
-    assert!(matches!(staged.await, Err(Error::Expired { .. })));
+    assert!(matches!(staged.await, Err(TrustError::Expired { .. })));
 }
 
 #[tokio::test]

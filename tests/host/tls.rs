@@ -5,7 +5,7 @@ use std::process::Command;
 use std::sync::Arc;
 
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
-use aegis_updates_server::http::transport::certificate::Certificate;
+use aegis_updates_server::testing::Certificate;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 

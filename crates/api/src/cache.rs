@@ -11,7 +11,8 @@ use super::snapshots::epoch;
 use crate::schema::CacheKey;
 
 /// Percent-encodes `key` for use in a route's path.
-pub fn encode_key(key: &str) -> String {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn encode_key(key: &str) -> String {
     // Unencoded, these two keys would select the routes of the same names.
     match key {
         "events" => return "%65vents".to_owned(),

@@ -221,7 +221,8 @@ pub fn strategy_json(flags: &impl Serialize) -> Value {
 /// inherited, because they were granted for one release. From a hard fork, which stops all nodes at
 /// once, only the deadlines are inherited, because its other settings do not suit an ordinary
 /// update.
-pub fn inherit_strategy(
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn inherit_strategy(
     old_strategy: &Strategy,
     kept_waits: &[BalancerWait],
     overrides: Value,

@@ -15,6 +15,8 @@
 //! The `client` module sends these requests. It fails over between members and retries writes under
 //! an idempotency key.
 
+#![warn(unreachable_pub)]
+
 pub mod cache;
 pub mod client;
 pub mod cluster;

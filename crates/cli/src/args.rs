@@ -202,7 +202,7 @@ pub enum ConfigVerb {
 }
 
 impl Target {
-    pub fn of(verb: &Verb) -> Self {
+    pub(crate) fn of(verb: &Verb) -> Self {
         match verb {
             Verb::Journal(journal::Verbs::Journal(JournalVerb::Verify { file: Some(_) }))
             | Verb::Release(release::Verbs::Release(

@@ -34,7 +34,7 @@ pub fn ask(skip_prompt: bool, question: &str) -> Result<(), Failure> {
 
 /// Asks the user to type the cluster's name. Used before actions that are risky or cannot be
 /// undone.
-pub async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
+pub(crate) async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
     if session.globals.yes {
         return Ok(());
     }

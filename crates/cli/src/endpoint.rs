@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, ClientSettings, Endpoint};
-use aegis_updates_host_os::storage::{files, text};
+use aegis_updates_host_os::{files, text};
 use anyhow::Context as _;
 use reqwest::Url;
 use serde::Deserialize;
@@ -181,7 +181,7 @@ pub(crate) fn context_path() -> Option<PathBuf> {
 
 impl ContextFile {
     /// Returns the file's contents and its text. A missing file counts as empty.
-    pub fn read(path: &Path) -> Result<(Self, String), Failure> {
+    pub(crate) fn read(path: &Path) -> Result<(Self, String), Failure> {
         let text = if path.exists() {
             read_file(path, files::read_settings)?
         } else {
@@ -192,7 +192,7 @@ impl ContextFile {
         Ok((file, text))
     }
 
-    pub fn find(&self, name: &str) -> Result<&Context, Failure> {
+    pub(crate) fn find(&self, name: &str) -> Result<&Context, Failure> {
         self.contexts.get(name).ok_or_else(|| {
             let available: Vec<_> = self.contexts.keys().map(String::as_str).collect();
             Failure::usage(format!(

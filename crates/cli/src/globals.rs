@@ -83,4 +83,4 @@ pub enum Format {
 }
 
 /// Default path of the daemon's configuration file.
-pub const DEFAULT_CONFIG: &str = "/etc/aegis-updates/config.toml";
+pub(crate) const DEFAULT_CONFIG: &str = "/etc/aegis-updates/config.toml";

@@ -19,6 +19,8 @@
 //! init`, are only declared here. `daemon::command` in the root crate handles them, and passes all
 //! others to `run`.
 
+#![warn(unreachable_pub)]
+
 mod args;
 pub mod commands;
 mod confirm;

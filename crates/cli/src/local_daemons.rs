@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::daemons::{DEFAULT_SOCKET, Daemon, Identity, list_configs, read_daemon};
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{
+    DEFAULT_SOCKET, Daemon, DaemonIdentity, files, list_configs, read_daemon,
+};
 use anyhow::bail;
 
 use crate::globals::DEFAULT_CONFIG;
@@ -94,7 +95,7 @@ fn describe_choices(reason: &str, daemons: &[Daemon]) -> String {
         |Daemon {
              socket, identity, ..
          }| {
-            let Identity { cluster, node } = identity;
+            let DaemonIdentity { cluster, node } = identity;
             format!(
                 "    --endpoint unix:{}  # {node} in cluster {cluster}",
                 socket.display()

@@ -11,7 +11,7 @@ use crate::output::status;
 use crate::session::{CommandResult, Session};
 
 /// Resumes a paused plan and, unless `detach` is set, follows it until it ends.
-pub async fn resume(
+pub(crate) async fn resume(
     session: &Session,
     plan: &str,
     direction: Option<Direction>,

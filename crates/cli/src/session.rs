@@ -16,7 +16,7 @@ pub(crate) struct Session {
 
 impl Session {
     /// Fails with `message` as a usage error unless `--reason` was given.
-    pub fn require_reason(&self, message: &str) -> Result<(), Failure> {
+    pub(crate) fn require_reason(&self, message: &str) -> Result<(), Failure> {
         match self.globals.reason {
             Some(_) => Ok(()),
             None => Err(Failure::usage(message)),

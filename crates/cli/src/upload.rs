@@ -9,11 +9,8 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_api::client::UploadQuery;
 use aegis_updates_api::releases::{Artifact, Release, Releases};
-use aegis_updates_host_os::storage::digests::digest_of;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_release::binary::archive;
-use aegis_updates_host_release::binary::fetch::source::RELEASE_MAX;
-use aegis_updates_host_release::trust::offline;
+use aegis_updates_host_os::{digest_of, run_blocking};
+use aegis_updates_host_release::{RELEASE_MAX, archive, offline};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::version;
 use aegis_updates_model::releases::platform;

@@ -8,6 +8,8 @@
 //! This crate's `clippy.toml` enforces that. Members therefore reach the same state from the same log, and
 //! a new leader needs no recovery code.
 
+#![warn(unreachable_pub)]
+
 pub mod advice;
 pub mod cache;
 pub mod decision;

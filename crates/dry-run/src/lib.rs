@@ -8,6 +8,8 @@
 //! This is unrelated to the data rehearsal in the host crate's `protection` module, which runs a
 //! real binary on a copy of the data.
 
+#![warn(unreachable_pub)]
+
 mod fault;
 mod simulation;
 

@@ -1,7 +1,7 @@
 //! Finds the connections that a drain waits for.
 
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{proc, run_blocking};
 use error::Error;
 
 use crate::error;
@@ -15,7 +15,7 @@ pub async fn active_clients(
     port: u16,
     ignored_trees: Vec<u32>,
 ) -> Result<Vec<std::net::SocketAddr>, Error> {
-    let counted = files::run_blocking(move || {
+    let counted = run_blocking(move || {
         let clients = proc::connections(port, &[std::process::id()])?;
         if clients.is_empty() {
             return Ok(clients);

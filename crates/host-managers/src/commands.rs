@@ -34,7 +34,7 @@ pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
 /// Runs a command with a timeout, and leaves its exit status for the caller to interpret.
 pub(crate) async fn run_unchecked(manager: &str, mut command: Command) -> Result<Output, Error> {
     let manager_error = |why: String| Error::manager(manager, why);
-    let output = aegis_updates_host_os::system::output::capture(&mut command);
+    let output = aegis_updates_host_os::capture_output(&mut command);
     let program = command.as_std().get_program().display();
     timeout(COMMAND_TIMEOUT, output)
         .await

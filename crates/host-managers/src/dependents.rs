@@ -7,11 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::storage::{files, json_file};
-use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::{ProcessIdentity, files, json_file, proc, run_blocking, since_boot_ms};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -34,12 +30,12 @@ struct Record {
 }
 
 impl Dependents {
-    pub fn new(directory: &Path) -> Self {
+    pub(crate) fn new(directory: &Path) -> Self {
         Self(directory.join("dependents.json"))
     }
 
     /// Records the active dependents. Call it before stopping `running`, the database's process.
-    pub async fn record(
+    pub(crate) async fn record(
         &self,
         backend: &dyn ServiceBackend,
         running: Option<ProcessIdentity>,
@@ -64,7 +60,7 @@ impl Dependents {
 
     /// Stops the active dependents while `running` still serves them. The next `start` undoes that,
     /// even if the database is never stopped.
-    pub async fn stop(
+    pub(crate) async fn stop(
         &self,
         backend: &dyn ServiceBackend,
         running: ProcessIdentity,
@@ -83,7 +79,7 @@ impl Dependents {
     }
 
     /// Starts the recorded dependents once for each new database process.
-    pub async fn start(
+    pub(crate) async fn start(
         &self,
         backend: &dyn ServiceBackend,
         running: ProcessIdentity,
@@ -113,7 +109,7 @@ impl Dependents {
                 .await;
         }
         let is_stable = proc::start_ms(running.pid)
-            .is_some_and(|start_ms| boot_clock::now_ms() > start_ms + STABLE_AFTER_MS);
+            .is_some_and(|start_ms| since_boot_ms() > start_ms + STABLE_AFTER_MS);
         if is_stable && !is_stopping {
             self.write(Record::default()).await?;
         }

@@ -4,7 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::files;
 use aegis_updates_model::base::failure::Class;
 
 #[derive(Debug, thiserror::Error)]

@@ -10,9 +10,7 @@ use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::{guarded, json_file};
+use aegis_updates_host_os::{ProcessIdentity, guarded, json_file, proc};
 use aegis_updates_model::base::digest::Digest;
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
@@ -35,7 +33,7 @@ struct Baseline {
 }
 
 impl LaunchInputs {
-    pub fn add_setting(&mut self, name: &str, value: &str) {
+    pub(crate) fn add_setting(&mut self, name: &str, value: &str) {
         self.0
             .insert(name.to_owned(), Some(Digest::of(value.as_bytes())));
     }

@@ -4,11 +4,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::digests::{DigestCache, KnownDigest};
-use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{
+    DigestCache, KnownDigest, Launch, ProcessIdentity, proc, run_blocking,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::forecast::SaveRisk;
 use aegis_updates_model::settings::Edit;
@@ -195,7 +194,7 @@ impl RunningProcess {
         digests: &Arc<DigestCache>,
     ) -> Result<Option<Self>, Error> {
         let digests = Arc::clone(digests);
-        files::run_blocking(move || {
+        run_blocking(move || {
             let executable = proc::open_executable(identity.pid);
             let digest = executable.and_then(|file| digests.hash_file(&file));
             match digest {

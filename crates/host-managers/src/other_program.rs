@@ -4,8 +4,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::{Install, resolve};
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{Install, resolve_install_path, shell_quote};
 
 /// A wrapper that passes its arguments on, or has the database's name, is far smaller than this
 /// fraction of the database.
@@ -22,7 +21,7 @@ pub(crate) struct OtherProgram {
 impl OtherProgram {
     /// Returns `None` if `program` leads to the managed file, or may be a wrapper. `configured` is the
     /// unit's command line, and `running` that of the database's process. Blocking.
-    pub fn find(
+    pub(crate) fn find(
         install: &Install,
         program: &Path,
         configured: Option<&str>,
@@ -47,7 +46,7 @@ impl OtherProgram {
                         .any(|it| it.is_symlink() && !it.exists())
             }
         };
-        let is_database = is_direct || stem(&resolve(program)) == stem(managed);
+        let is_database = is_direct || stem(&resolve_install_path(program)) == stem(managed);
         (is_no_wrapper && is_database).then(|| Self {
             program: program.into(),
             managed: managed.into(),
@@ -82,7 +81,10 @@ fn stem(path: &Path) -> Option<&str> {
 impl fmt::Display for OtherProgram {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let quote = |path: &Path| shell_quote(&path.to_string_lossy());
-        let (other, managed) = (quote(&resolve(&self.program)), quote(&self.managed));
+        let (other, managed) = (
+            quote(&resolve_install_path(&self.program)),
+            quote(&self.managed),
+        );
         write!(
             f,
             "would start {other}, which aegis-updates does not manage. "

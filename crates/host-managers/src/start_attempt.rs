@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::ProcessIdentity;
 
 use crate::service::backend::{ServiceState, ServiceStatus};
 

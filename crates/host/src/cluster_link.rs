@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::Peer;
+use aegis_updates_host_database::Peer;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::handover::HandoverFacts;

@@ -4,13 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_database::adapter::aegis::count::OLD_SECRETS;
+use aegis_updates_host_database::aegis::{CommandLine, OLD_SECRETS};
 use aegis_updates_host_managers::ProcessManager;
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::{Install, Launch, proc, run_blocking};
 use aegis_updates_model::forecast::{ClientImpact, Forecast, SettingsForecast};
 use tokio::time::timeout;
 

@@ -26,14 +26,81 @@
 //!
 //! See `docs/internals/host-agent.md` for the design.
 
-pub mod agent;
-pub mod availability;
-pub mod cluster_link;
-pub mod executor;
-pub mod forecast;
-pub mod helper;
-pub mod protection;
+// Without `testing`, the items that only it exports are unreachable.
+#![cfg_attr(feature = "testing", warn(unreachable_pub))]
+
+mod agent;
+mod availability;
+mod cluster_link;
+mod executor;
+mod forecast;
+mod helper;
+mod protection;
 #[cfg(test)]
 mod released_files;
-pub mod shared_binary;
-pub mod supervisor;
+mod shared_binary;
+mod supervisor;
+
+// The agent's main loop, and its link to the cluster.
+pub use self::agent::driver::Driver;
+pub use self::agent::ledger_file::{Error as LedgerError, LedgerFile};
+pub use self::cluster_link::{ClusterLink, Piece, ProposalError};
+
+// The executor, which carries out the agent's actions.
+pub use self::executor::peer_fetch::{OFFSET_PAST_END, serve_piece, tree_parent};
+pub use self::executor::{Executor, HookRunner, Hooks, HostPaths, SINGLE_BINARY_RELEASE};
+pub use self::shared_binary::{Neighbor, Neighbors, preview_warning as shared_binary_warning};
+
+// Health checks, and the readiness that load balancers see.
+pub use self::availability::checks::{CheckFailure, Checks};
+pub use self::availability::moved_clients::may_strand_writes;
+pub use self::availability::readiness::{
+    ReadinessSwitch, State as ReadinessState, serve_agent_check,
+};
+
+// The data checks, and the fence that shuts clients out during a restart.
+pub use self::forecast::Forecaster;
+pub use self::protection::catalog::Catalog;
+pub use self::protection::launcher::Helper;
+pub use self::protection::preview::DataPreview;
+pub use self::protection::rows::compare_all as compare_rows;
+pub use self::protection::standby::sources::{has_no_peers, towards as source_towards};
+pub use self::protection::{
+    Protector, Site, Standby, find_obstacle as find_fence_obstacle, stored_losses,
+};
+
+/// The secrets that are carried across a restart.
+pub mod secrets {
+    pub use crate::protection::secrets::names::describe_lost;
+    pub use crate::protection::secrets::stop_export::{
+        find_obstacle as find_export_obstacle, is_planned as is_stop_planned, run as export_at_stop,
+    };
+    pub use crate::protection::secrets::stop_unit::{
+        StopUnit, TIME_LIMIT as STOP_TIME_LIMIT, exists as has_stop_unit,
+        remove as remove_stop_unit,
+    };
+    pub use crate::protection::secrets::{remaining_export, unimported_export};
+}
+
+// The root helper, which runs one job in its own process.
+pub use self::helper::listener::fence_marker;
+pub use self::helper::{Job as HelperJob, execute as execute_helper_job, read as read_helper_job};
+
+// The built-in supervisor, for a database without a process manager.
+pub use self::supervisor::socket::path as supervisor_socket_path;
+pub use self::supervisor::{
+    AdapterLoader, BuiltinManager, SettingsLoader, SupervisorSettings, run as run_supervisor,
+};
+
+/// What only the tests of other crates use.
+#[cfg(feature = "testing")]
+pub mod testing {
+    pub use crate::agent::effects::HostEffects;
+    pub use crate::availability::checks::Check;
+    pub use crate::executor::peer_fetch::{FetchTarget, fetch as fetch_from_peer};
+    pub use crate::helper::sandbox::probe as probe_sandbox;
+    pub use crate::supervisor::log::{open as open_log, rotate as rotate_log, tail as tail_log};
+    pub use crate::supervisor::{
+        DesiredState, Reply as SupervisorReply, Status as SupervisorStatus, write_allowlist,
+    };
+}

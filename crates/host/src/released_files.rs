@@ -1,7 +1,7 @@
 //! Loads the files of the agent that a released package wrote.
 
-use aegis_updates_host_managers::service::pm2::ecosystem::Evaluation;
-use aegis_updates_host_os::storage::released_files::assert_kept;
+use aegis_updates_host_managers::pm2::Evaluation;
+use aegis_updates_host_os::testing::assert_kept;
 use aegis_updates_node::host_machine::Ledger;
 use aegis_updates_node::shared_binary::History;
 

@@ -1,6 +1,8 @@
 //! Builds the daemon's outgoing HTTP clients, with a common crypto provider, no implicit proxy and
 //! a choice of trusted certificates. Callers set their own timeouts and redirect policy.
 
+#![warn(unreachable_pub)]
+
 use std::sync::Arc;
 use std::{fmt, io};
 

@@ -17,7 +17,7 @@ pub const STRANDED_WRITES: &str = "moved clients' writes stay on the other node,
      docs/guides/balancers.md";
 
 /// The warning for `Forecast::may_erase_points` (R26).
-pub const UNCOUNTED_POINTS: &str = "without --data-dir, a restart erases the points of any unregistered metric, \
+pub(crate) const UNCOUNTED_POINTS: &str = "without --data-dir, a restart erases the points of any unregistered metric, \
      and they cannot be counted unless Aegis's last 1,000 operations name it";
 
 /// What a database with `Forecast::cannot_delegate` cannot do, and the alternatives.

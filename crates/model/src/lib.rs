@@ -3,6 +3,8 @@
 //! Nothing here reads a clock, draws random numbers, performs I/O or iterates over an unordered map.
 //! This crate's `clippy.toml` enforces that.
 
+#![warn(unreachable_pub)]
+
 pub mod access;
 pub mod base;
 pub mod data;

@@ -31,7 +31,8 @@ pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
 }
 
 /// The fallback for `NodeFinding::kind`. Whatever is not recognized is shown in full.
-pub fn finding_kind(text: &str) -> FindingKind {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn finding_kind(text: &str) -> FindingKind {
     let between = |start: &str, end: &str| text.strip_prefix(start)?.strip_suffix(end);
     let number = |text: &str| text.split(' ').next()?.parse().ok();
     let details = [

@@ -78,7 +78,8 @@ impl HostModel {
 
 impl<P: ModelProcess> HostModel<P> {
     /// Creates a host whose database has not started yet.
-    pub fn stopped(installed: Digest) -> Self {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn stopped(installed: Digest) -> Self {
         Self {
             installed,
             locked: false,
@@ -95,7 +96,8 @@ impl<P: ModelProcess> HostModel<P> {
 
     /// Applies an effect to everything except the process. After a `Stop`, the caller ends the
     /// process. After a `Start`, it launches one if `can_launch`. `finish` then gives the result.
-    pub fn begin(&mut self, effect: &Effect, now_ms: u64) -> Result<(), Failure> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn begin(&mut self, effect: &Effect, now_ms: u64) -> Result<(), Failure> {
         match *effect {
             // Both kinds of staging prepare the binary early, to shorten the drain.
             Effect::Stage { ref target, .. } => {
@@ -139,7 +141,8 @@ impl<P: ModelProcess> HostModel<P> {
     }
 
     /// Returns the result of an effect for which `begin` has succeeded.
-    pub fn finish(&self, effect: &Effect) -> Result<EffectOutput, Failure> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn finish(&self, effect: &Effect) -> Result<EffectOutput, Failure> {
         match *effect {
             Effect::Start { digest, .. } => match self.running.as_ref().zip(self.identity()) {
                 None => Err(Failure::new(Transient, "the process exited immediately")),
@@ -156,18 +159,21 @@ impl<P: ModelProcess> HostModel<P> {
         }
     }
 
-    pub fn can_launch(&self) -> bool {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn can_launch(&self) -> bool {
         self.running.is_none() && !self.locked
     }
 
     /// Records a new process of the installed binary.
-    pub fn launch(&mut self, process: P) -> &mut P {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn launch(&mut self, process: P) -> &mut P {
         self.pid += 1;
         self.supervised = true;
         self.running.insert(process)
     }
 
     /// Discards what the executor keeps in memory.
+    #[cfg(any(test, feature = "testing"))]
     pub fn restart_daemon(&mut self) {
         self.verified = false;
     }
@@ -181,7 +187,8 @@ impl<P: ModelProcess> HostModel<P> {
         })
     }
 
-    pub fn running_digest(&self) -> Option<Digest> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn running_digest(&self) -> Option<Digest> {
         self.running.as_ref().map(P::digest)
     }
 

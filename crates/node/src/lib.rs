@@ -7,6 +7,8 @@
 //! Nothing here reads a clock, draws random numbers, performs I/O or iterates over an unordered map.
 //! This crate's `clippy.toml` enforces that. The simulation can therefore replay any run from its seed.
 
+#![warn(unreachable_pub)]
+
 pub mod automatic_start;
 pub mod data;
 pub mod edit_phase;

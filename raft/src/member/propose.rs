@@ -23,6 +23,7 @@ pub struct Reply {
 
 impl Member {
     /// Appends, commits and applies a payload. Fails on a follower, which does not forward it.
+    #[cfg(feature = "testing")]
     pub async fn propose(&self, payload: Payload, timeout: Duration) -> Result<Reply, WriteError> {
         self.submit(None, payload, timeout).await
     }

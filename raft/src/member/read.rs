@@ -29,6 +29,7 @@ impl Member {
     }
 
     /// Waits until this member has applied `index`.
+    #[cfg(feature = "testing")]
     pub async fn wait_until_applied(
         &self,
         index: u64,

@@ -47,6 +47,7 @@ pub struct Timing {
 impl Timing {
     /// For one rack or zone. A leader that freezes or loses power is replaced after `election_max_ms` or more. A
     /// leader whose process exits is replaced within about 100 ms, regardless of these values.
+    #[cfg(feature = "testing")]
     pub const LAN: Timing = Timing {
         heartbeat_ms: 200,
         election_min_ms: 500,

@@ -57,7 +57,8 @@ impl Store {
     }
 
     /// Like `open`, but with a custom clock.
-    pub fn open_with_clock(
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn open_with_clock(
         dir: &Path,
         identity: Identity,
         presence: Presence,
@@ -97,7 +98,7 @@ impl Store {
         Some((last.term, last.index))
     }
 
-    pub fn identity(&self) -> &Identity {
+    pub(crate) fn identity(&self) -> &Identity {
         &self.disk.identity
     }
 

@@ -7,10 +7,10 @@ use std::path::Path;
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::output::{self, term};
 use aegis_updates_cli::{Exit, Format, Globals};
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::files;
 use aegis_updates_model::plans::origins::unrestricted_warning;
 use aegis_updates_raft::pki::Authority;
-use aegis_updates_server::daemon::{Identity, bootstrap};
+use aegis_updates_server::{Identity, bootstrap};
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
@@ -20,7 +20,7 @@ use crate::config::command::note_loopback;
 
 /// Runs `cluster init`, which writes a new cluster's identity to disk. The daemon creates the
 /// cluster when it starts. The admin token goes to `token_path`, or else to standard output.
-pub fn init(
+pub(crate) fn init(
     path: &Path,
     authority: Option<Authority>,
     token_path: Option<&Path>,

@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Format, output};
+use aegis_updates_server::adopt::installed_paths;
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
-use aegis_updates_server::daemon::adopt::installed_paths;
-use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
-use aegis_updates_server::daemon::{doctor, shutdown_export};
+use aegis_updates_server::{DaemonUnit, EXPORT_CHECK, doctor};
 use serde::{Deserialize, Serialize};
 
 use super::host_setup::start_command;
@@ -16,12 +15,12 @@ use super::read;
 
 /// The result of `doctor`.
 #[derive(Serialize, Deserialize)]
-pub struct Diagnosis {
+pub(crate) struct Diagnosis {
     pub checks: Vec<Check>,
 }
 
 #[derive(Serialize, Deserialize)]
-pub struct Check {
+pub(crate) struct Check {
     pub name: String,
     pub status: Status,
     pub message: Option<String>,
@@ -32,7 +31,7 @@ pub struct Check {
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Status {
+pub(crate) enum Status {
     Ok,
     Warn,
     Fail,
@@ -40,7 +39,7 @@ pub enum Status {
 
 /// Runs `doctor`, which checks this host's setup and prints each problem once. If the default
 /// configuration does not exist, it checks each of the host's daemons.
-pub async fn doctor(path: &Path, format: Format) -> Exit {
+pub(crate) async fn doctor(path: &Path, format: Format) -> Exit {
     let mut others = installed_paths();
     others.retain(|other| path == Path::new(DEFAULT_PATH) && other != path);
     let paths = match path.exists() || others.is_empty() {
@@ -79,7 +78,7 @@ fn report(checks: &[Check], daemons: usize) -> Vec<String> {
     for check in checks {
         let message = match (&check.message, check.name.as_str()) {
             (Some(message), _) => message,
-            (None, shutdown_export::CHECK) => "a reboot keeps the secrets",
+            (None, EXPORT_CHECK) => "a reboot keeps the secrets",
             (None, _) => continue,
         };
         let daemon = check
@@ -110,7 +109,7 @@ fn report(checks: &[Check], daemons: usize) -> Vec<String> {
     lines
 }
 
-pub async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
+pub(crate) async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
     // If the daemon runs under its unit, or will, check the host as the daemon sees it.
     let unit = DaemonUnit::for_config(path).filter(|_| !doctor::is_in_daemon_sandbox());
     if let Some(unit) = unit.filter(|unit| unit.is_active() || !doctor::is_daemon_running(config)) {

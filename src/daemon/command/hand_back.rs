@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
-use aegis_updates_server::daemon::adopt::{installed_configs, installed_paths};
-use aegis_updates_server::daemon::doctor::{is_daemon_running, is_restarting};
-use aegis_updates_server::daemon::leave::{describe_steps, hand_back};
+use aegis_updates_server::adopt::{installed_configs, installed_paths};
+use aegis_updates_server::doctor::{is_daemon_running, is_restarting};
+use aegis_updates_server::leave::{describe_steps, hand_back};
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
@@ -17,7 +17,7 @@ const RESTART_WAIT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Lets the running daemons finish a restart. Stopping one now would leave its database down.
-pub async fn await_restarts() -> Exit {
+pub(crate) async fn await_restarts() -> Exit {
     let configs = installed_configs();
     let is_any_restarting = async || {
         let checks = configs.iter().map(|(_, config)| is_restarting(config));
@@ -40,7 +40,7 @@ pub async fn await_restarts() -> Exit {
     Exit::Reached
 }
 
-pub async fn run() -> Exit {
+pub(crate) async fn run() -> Exit {
     let (mut steps, mut exit) = (Vec::new(), Exit::Reached);
     for path in installed_paths() {
         let Ok(config) = read(&path) else {

@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use aegis_updates_cli::output::term;
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Exit, Globals, output};
+use aegis_updates_server::adopt::{AdoptOptions, GeneratedConfig};
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
-use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
-use aegis_updates_server::daemon::systemd_unit::{DaemonUnit, config_flag};
+use aegis_updates_server::{DaemonUnit, adopt, config_flag};
 use serde_json::json;
 
 use super::login::{self, Mode};
@@ -15,7 +15,7 @@ use super::{fail, fail_storage, read};
 
 /// Runs `adopt`, which writes a configuration for each database that is running on this host, and
 /// sets up its login.
-pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
+pub(crate) async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
     let configs = match adopt::adopt(options) {
         Ok(adoption) => adoption.configs,
         Err(message) => return fail(Exit::Refused, message),
@@ -81,12 +81,12 @@ pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
 }
 
 /// Returns the address of a daemon's web page.
-pub fn web_page(config: &Config) -> String {
+pub(crate) fn web_page(config: &Config) -> String {
     config.listen.api_address(config.tls.is_some())
 }
 
 /// Fails if the file of a new configuration exists and describes another database.
-pub fn refuse_overwrite(configs: &[GeneratedConfig]) -> Result<(), Exit> {
+pub(crate) fn refuse_overwrite(configs: &[GeneratedConfig]) -> Result<(), Exit> {
     let Some(existing) = configs.iter().find(|it| !it.is_adopted && it.path.exists()) else {
         return Ok(());
     };
@@ -111,7 +111,7 @@ fn write(generated: &GeneratedConfig) -> Result<(), Exit> {
 }
 
 /// Writes the drop-in that lets the daemon's unit manage this database, if it needs one.
-pub fn write_drop_in(config_path: &Path) -> Result<Option<PathBuf>, Exit> {
+pub(crate) fn write_drop_in(config_path: &Path) -> Result<Option<PathBuf>, Exit> {
     let Some(unit) = DaemonUnit::for_config(config_path) else {
         return Ok(None);
     };
@@ -153,7 +153,7 @@ fn cluster_commands(configs: &[GeneratedConfig]) -> Vec<String> {
 
 /// Returns the command to suggest for starting the daemon: `systemctl` for a packaged installation,
 /// and otherwise `serve`.
-pub fn start_command(config: &Path, systemctl_verb: &str) -> String {
+pub(crate) fn start_command(config: &Path, systemctl_verb: &str) -> String {
     match DaemonUnit::for_config(config) {
         Some(unit) => format!("systemctl {systemctl_verb} {}", unit.name()),
         None => format!("aegis-updates serve{}", config_flag(config)),
@@ -162,7 +162,7 @@ pub fn start_command(config: &Path, systemctl_verb: &str) -> String {
 
 /// Returns the command with which another node rejoins the one that `config` describes.
 /// `installed_count` is the number of configurations on this host.
-pub fn rejoin_command(config: &Path, installed_count: usize) -> String {
+pub(crate) fn rejoin_command(config: &Path, installed_count: usize) -> String {
     let mut command = "aegis-updates cluster join --join-token-file FILE".to_owned();
     if installed_count > 1 {
         command += &config_flag(&Path::new(DEFAULT_PATH).with_file_name("NODE.toml"));

@@ -8,23 +8,22 @@ use aegis_updates_api::summary::Summary;
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::exit::Failure;
 use aegis_updates_server::config::Config;
-use aegis_updates_server::daemon::Identity;
-use aegis_updates_server::daemon::doctor::is_daemon_running;
-use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use aegis_updates_server::doctor::is_daemon_running;
+use aegis_updates_server::{DaemonUnit, Identity};
 use tokio::time::{Instant, sleep};
 
 use super::{fail, read_valid_config};
 
 /// How long each step waits for the daemons.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
-pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-pub const REPEAT: &str = "Correct that, and repeat the command";
-pub const NO_UNITS: &str = "`--set-up` needs systemd and the units aegis-updates.service and aegis-updates@.service. \
+pub(crate) const REPEAT: &str = "Correct that, and repeat the command";
+pub(crate) const NO_UNITS: &str = "`--set-up` needs systemd and the units aegis-updates.service and aegis-updates@.service. \
     Nothing was changed. Install the package or the tarball, or run `aegis-updates adopt` for the manual steps";
 
 /// A configured daemon, which need not be running.
-pub struct Daemon {
+pub(crate) struct Daemon {
     pub path: PathBuf,
     pub config: Config,
     pub unit: DaemonUnit,
@@ -33,7 +32,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    pub fn load(path: &Path) -> Result<Self, Exit> {
+    pub(crate) fn load(path: &Path) -> Result<Self, Exit> {
         let config = read_valid_config(path).ok_or(Exit::Configuration)?;
         let identity = Identity::load(&config.node.data_dir, &config.node.name)
             .map_err(|error| fail(Exit::Storage, error))?;
@@ -46,7 +45,7 @@ impl Daemon {
     }
 
     /// Enables and starts the unit. Returns whether that was necessary.
-    pub fn start(&self) -> Result<bool, Exit> {
+    pub(crate) fn start(&self) -> Result<bool, Exit> {
         // A daemon that runs without the unit has another process manager.
         if is_daemon_running(&self.config) && (self.unit.is_enabled() || !self.unit.is_active()) {
             return Ok(false);
@@ -63,7 +62,7 @@ impl Daemon {
 }
 
 /// Returns a client of one daemon. It ignores the operator's context, which can name another cluster.
-pub fn connect(config: &Config) -> Result<Client, Exit> {
+pub(crate) fn connect(config: &Config) -> Result<Client, Exit> {
     let settings = ClientSettings {
         endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
         timeout: TIMEOUT,
@@ -73,7 +72,7 @@ pub fn connect(config: &Config) -> Result<Client, Exit> {
 }
 
 /// Returns the first summary that satisfies `is_done`, or the last one after `limit`.
-pub async fn poll(
+pub(crate) async fn poll(
     client: &Client,
     limit: Duration,
     is_done: impl Fn(&Summary) -> bool,
@@ -88,6 +87,6 @@ pub async fn poll(
     }
 }
 
-pub fn report(error: client::Error) -> Exit {
+pub(crate) fn report(error: client::Error) -> Exit {
     Failure::Client(error).report()
 }

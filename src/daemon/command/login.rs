@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Format, Globals};
-use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host_database::aegis::Credentials;
+use aegis_updates_server::adopt::GeneratedConfig;
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::database::Adapter;
 use aegis_updates_server::config::load::load;
-use aegis_updates_server::daemon::adopt::{GeneratedConfig, credentials};
-use aegis_updates_server::daemon::doctor::is_daemon_running;
-use aegis_updates_server::daemon::login::{self, Access, Inconclusive, Rejection};
-use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use aegis_updates_server::doctor::is_daemon_running;
+use aegis_updates_server::login::{Access, Inconclusive, Rejection};
+use aegis_updates_server::{DaemonUnit, adopt, login};
 
 use super::prompt;
 
@@ -22,7 +22,7 @@ const ATTEMPTS: usize = 3;
 
 /// What `adopt` may do about a login that is missing or does not work.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Mode {
+pub(crate) enum Mode {
     /// Ask the operator.
     Interactive,
     /// Ask the operator only if the login in the database's environment does not work.
@@ -35,7 +35,7 @@ pub enum Mode {
 
 impl Mode {
     /// Selects the mode for an operator who has already agreed to save a login.
-    pub fn after_confirmation(globals: &Globals) -> Self {
+    pub(crate) fn after_confirmation(globals: &Globals) -> Self {
         match Self::select(globals, true) {
             Self::Interactive => Self::Confirmed,
             other => other,
@@ -43,7 +43,7 @@ impl Mode {
     }
 
     /// `is_new` is whether this run of `adopt` wrote the configuration.
-    pub fn select(globals: &Globals, is_new: bool) -> Self {
+    pub(crate) fn select(globals: &Globals, is_new: bool) -> Self {
         let has_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
         if has_terminal && !globals.yes && globals.output == Format::Table {
             Self::Interactive
@@ -57,7 +57,7 @@ impl Mode {
 
 /// Sets up the login of an adopted database, if it needs one. Returns whether a file was changed.
 /// `restarts_daemon` is set if the caller applies a changed configuration.
-pub async fn set_up(adopted: &GeneratedConfig, mode: Mode, restarts_daemon: bool) -> bool {
+pub(crate) async fn set_up(adopted: &GeneratedConfig, mode: Mode, restarts_daemon: bool) -> bool {
     // `doctor` reports an invalid configuration.
     let Ok(config) = load(&adopted.path, std::env::vars()) else {
         return false;
@@ -67,7 +67,7 @@ pub async fn set_up(adopted: &GeneratedConfig, mode: Mode, restarts_daemon: bool
     }
     let file = config.database.credentials_file.clone();
     let setup = Setup {
-        file: file.unwrap_or_else(|| credentials::default_path(&adopted.path)),
+        file: file.unwrap_or_else(|| adopt::default_credentials_path(&adopted.path)),
         config,
         adopted,
         mode,
@@ -83,13 +83,13 @@ pub async fn set_up(adopted: &GeneratedConfig, mode: Mode, restarts_daemon: bool
 }
 
 /// Warns, before anything is written, if the database requires a login and none that works is known.
-pub async fn missing_login_warning(
+pub(crate) async fn missing_login_warning(
     adopted: &GeneratedConfig,
     config: &Config,
     mode: Mode,
 ) -> Option<String> {
     let file = config.database.credentials_file.clone();
-    let file = file.unwrap_or_else(|| credentials::default_path(&adopted.path));
+    let file = file.unwrap_or_else(|| adopt::default_credentials_path(&adopted.path));
     let stored = Credentials::from_file(&file).ok();
     for login in [None, stored.as_ref(), adopted.environment_login.as_ref()] {
         match login::test(config, login).await {
@@ -235,13 +235,13 @@ impl Setup<'_> {
     /// Writes the credentials file, and then the key that names it. Returns whether either changed.
     fn store(&self, login: &Credentials) -> bool {
         let (file, config_path) = (&self.file, &self.adopted.path);
-        let warn = |error: aegis_updates_host_os::storage::files::Error| {
+        let warn = |error: aegis_updates_host_os::files::Error| {
             note!(
                 "warning: the login was not set up: {error}: {}",
                 error.source
             );
         };
-        if credentials::write(login, file, config_path)
+        if adopt::write_credentials(login, file, config_path)
             .map_err(warn)
             .is_err()
         {
@@ -249,7 +249,7 @@ impl Setup<'_> {
         }
         note!("Saved the login in {}.", file.display());
         if !self.is_configured()
-            && credentials::configure(config_path, file)
+            && adopt::configure_credentials(config_path, file)
                 .map_err(warn)
                 .is_ok()
             && !self.restarts_daemon

@@ -39,16 +39,18 @@ use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{
     Cli, ClusterVerb, ClusterVerbs, Exit, Globals, NodeVerb, NodeVerbs, ServeArgs, Verb,
 };
-use aegis_updates_host::supervisor;
+use aegis_updates_host::{AdapterLoader, SettingsLoader, SupervisorSettings};
 use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_raft::pki::Authority;
+use aegis_updates_server::adopt::{AdoptOptions, installed_paths};
+use aegis_updates_server::bootstrap::Survivor;
 use aegis_updates_server::config::check::check;
 use aegis_updates_server::config::load::load;
 use aegis_updates_server::config::{Config, LogFormat};
-use aegis_updates_server::daemon::adopt::{AdoptOptions, installed_paths};
-use aegis_updates_server::daemon::recover::Survivor;
-use aegis_updates_server::daemon::systemd_unit::config_flag;
-use aegis_updates_server::daemon::{Error, Options, bootstrap as setup, host, serve as daemon};
+use aegis_updates_server::{
+    DaemonError, ServeOptions, bootstrap as setup, build_adapter, config_flag, host_problems,
+    supervisor_settings,
+};
 use anyhow::{Context as _, anyhow};
 pub use bootstrap::join;
 pub use compat::{init, run_database};
@@ -65,7 +67,7 @@ pub async fn run(cli: Cli) -> Exit {
         cli::output::report::begin(globals.output);
     }
     let exit = match verb {
-        Verb::Config(verb) => crate::config::command::run(&verb, host::problems),
+        Verb::Config(verb) => crate::config::command::run(&verb, host_problems),
         Verb::Serve(args) => serve(args).await,
         Verb::RunDatabase {
             config,
@@ -76,12 +78,12 @@ pub async fn run(cli: Cli) -> Exit {
             config,
             job,
             isolated,
-        } => match aegis_updates_server::daemon::data_helper::run(&config, &job, isolated).await {
+        } => match aegis_updates_server::run_data_helper(&config, &job, isolated).await {
             Ok(()) => Exit::Reached,
             Err(message) => fail(Exit::Internal, message),
         },
         Verb::ExportSecrets { config } => {
-            match aegis_updates_server::daemon::shutdown_export::run(&config).await {
+            match aegis_updates_server::run_shutdown_export(&config).await {
                 Ok(()) => Exit::Reached,
                 Err(why) => fail(
                     Exit::Unavailable,
@@ -171,15 +173,15 @@ pub async fn serve(args: ServeArgs) -> Exit {
     if let Err(error) = init_logging(&config) {
         return fail(Exit::Configuration, error);
     }
-    let options = Options {
+    let options = ServeOptions {
         config_path: path.clone(),
         join,
     };
-    match daemon::serve(config, options).await {
+    match aegis_updates_server::serve(config, options).await {
         Ok(()) => Exit::Reached,
         Err(error) => {
             let exit = fail(exit_for_error(&error), &error);
-            if matches!(error, Error::NoCluster | Error::Cloned { .. }) {
+            if matches!(error, DaemonError::NoCluster | DaemonError::Cloned { .. }) {
                 note_config_flag(&path);
             }
             exit
@@ -247,16 +249,16 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
         load(&config_path, std::env::vars())
             .map_err(|error| anyhow::anyhow!(first_line(error.to_string())))
     };
-    let load_adapter: supervisor::AdapterLoader = {
+    let load_adapter: AdapterLoader = {
         let load_config = load_config.clone();
         Arc::new(move || {
-            host::adapter(&load_config()?).map_err(|error| anyhow::anyhow!("{error:#}"))
+            build_adapter(&load_config()?).map_err(|error| anyhow::anyhow!("{error:#}"))
         })
     };
-    let load_settings: supervisor::SettingsLoader = Arc::new(move || {
-        let settings = host::supervisor_settings(&load_config()?);
+    let load_settings: SettingsLoader = Arc::new(move || {
+        let settings = supervisor_settings(&load_config()?);
         let settings = settings.map_err(|error| anyhow::anyhow!("{error:#}"))?;
-        Ok(supervisor::SupervisorSettings {
+        Ok(SupervisorSettings {
             foreground,
             ..settings
         })
@@ -265,7 +267,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
         Ok(settings) => settings,
         Err(error) => return fail(Exit::Configuration, error),
     };
-    match supervisor::run(settings, load_settings, load_adapter).await {
+    match aegis_updates_host::run_supervisor(settings, load_settings, load_adapter).await {
         Ok(()) => Exit::Reached,
         Err(error) => fail(Exit::Internal, error),
     }
@@ -274,7 +276,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
 /// Loads an existing certificate authority (CA) from its certificate and key files.
 fn load_authority((certificate, key): (PathBuf, PathBuf)) -> anyhow::Result<Authority> {
     let read = |path: &Path| {
-        let text = aegis_updates_host_os::storage::files::read_pem(path);
+        let text = aegis_updates_host_os::files::read_pem(path);
         text.with_context(|| format!("failed to read {}", path.display()))
     };
     let (certificate, key) = (read(&certificate)?, read(&key)?);
@@ -362,10 +364,10 @@ fn report_bootstrap_error(error: setup::Error) -> Exit {
     fail(exit, error)
 }
 
-fn exit_for_error(error: &Error) -> Exit {
+fn exit_for_error(error: &DaemonError) -> Exit {
     match error.exit_code() {
-        aegis_updates_server::daemon::EXIT_CONFIGURATION => Exit::Configuration,
-        aegis_updates_server::daemon::EXIT_STORAGE => Exit::Storage,
+        aegis_updates_server::EXIT_CONFIGURATION => Exit::Configuration,
+        aegis_updates_server::EXIT_STORAGE => Exit::Storage,
         _ => Exit::Internal,
     }
 }
@@ -426,6 +428,6 @@ fn fail(exit: Exit, message: impl Display) -> Exit {
     exit
 }
 
-fn fail_storage(error: aegis_updates_host_os::storage::files::Error) -> Exit {
+fn fail_storage(error: aegis_updates_host_os::files::Error) -> Exit {
     fail(Exit::Storage, format!("{error}: {}", error.source))
 }

@@ -10,13 +10,13 @@ use tokio::signal::unix::{SignalKind, signal};
 const EXIT_INTERRUPTED: i32 = 130;
 
 /// Reads one line, without its line ending. Returns `None` at the end of the input.
-pub fn line(question: &str) -> Option<String> {
+pub(crate) fn line(question: &str) -> Option<String> {
     let _ = write!(io::stderr(), "{}", term::sanitize(question));
     io::stdin().lines().next()?.ok()
 }
 
 /// Like `line`, but the terminal does not show the reply. Returns `None` if it cannot be hidden.
-pub fn hidden_line(question: &str) -> Option<String> {
+pub(crate) fn hidden_line(question: &str) -> Option<String> {
     let original = tcgetattr(io::stdin()).ok()?;
     let mut hidden = original.clone();
     hidden.local_modes.remove(LocalModes::ECHO);
@@ -28,7 +28,7 @@ pub fn hidden_line(question: &str) -> Option<String> {
 }
 
 /// From now on, Ctrl-C restores the terminal, advises repeating the command, and exits.
-pub fn explain_interruption() {
+pub(crate) fn explain_interruption() {
     let Ok(mut interrupt) = signal(SignalKind::interrupt()) else {
         return;
     };

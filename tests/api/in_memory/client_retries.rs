@@ -9,7 +9,7 @@ use aegis_updates_api::client::{Client, ClientSettings, Endpoint, Error, UploadQ
 use aegis_updates_api::problem::Problem;
 use aegis_updates_api::releases::Artifact;
 use aegis_updates_model::access::principal::Role;
-use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_server::testing::serve_tcp;
 use aegis_updates_testbed::support::paced_clock::pace_clock;
 use axum::http::{Method, StatusCode};
 use axum::{Json, Router};

@@ -7,8 +7,7 @@ use aegis_updates_api::client::{
     self, Client, ClientSettings, Endpoint, Error, JournalQuery, LogQuery, PlanQuery,
 };
 use aegis_updates_api::problem::Problem;
-use aegis_updates_server::http::router::ROUTES;
-use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_server::testing::{ROUTES, serve_tcp};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::{Json, Router};
 use serde_json::json;

@@ -21,12 +21,10 @@ use std::sync::Arc;
 use aegis_updates_api::PREFIX;
 use aegis_updates_cli::Cli;
 use aegis_updates_model::access::principal::Role;
-use aegis_updates_server::control::service::{Unavailable, WriteError};
-use aegis_updates_server::http::error::Problem;
-use aegis_updates_server::http::middleware::limiter::Limiter;
-use aegis_updates_server::http::route::Route;
-use aegis_updates_server::http::router::{ROUTES, router};
-use aegis_updates_server::http::state::ApiState;
+use aegis_updates_raft::member::Unavailable;
+use aegis_updates_server::testing::{
+    ApiState, Limiter, Problem, ROUTES, Route, WriteError, api_router,
+};
 use aegis_updates_testbed::in_process::service::{InMemoryService, TTL_MS, secret_of};
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, Method, Request, StatusCode};
@@ -64,7 +62,7 @@ impl TestServer {
     /// Fetches the OpenAPI document without a token.
     async fn get_document(&self) -> Value {
         let request = Request::get("/openapi.json").body(Body::empty());
-        let response = router(&self.api)
+        let response = api_router(&self.api)
             .oneshot(request.expect("valid request"))
             .await;
         let body = response.expect("infallible").into_body().collect().await;
@@ -109,7 +107,7 @@ impl TestServer {
         let request = request
             .body(Body::from(body.to_owned()))
             .expect("valid request");
-        let response = router(&self.api)
+        let response = api_router(&self.api)
             .oneshot(request)
             .await
             .expect("infallible");
@@ -390,7 +388,7 @@ async fn cache_stream_reports_invalidations() {
     let token = format!("Bearer {}", secret_of(Role::Viewer));
     let request = Request::builder().uri(format!("{PREFIX}/cache/events"));
     let request = request.header("authorization", token).body(Body::empty());
-    let opened = router(&server.api)
+    let opened = api_router(&server.api)
         .oneshot(request.expect("valid request"))
         .await;
     let mut response = opened.expect("infallible").into_body().into_data_stream();
@@ -416,7 +414,7 @@ async fn revoking_token_closes_its_streams() {
         )
         .body(Body::empty())
         .expect("valid request");
-    let opened = router(&server.api)
+    let opened = api_router(&server.api)
         .oneshot(request)
         .await
         .expect("infallible");

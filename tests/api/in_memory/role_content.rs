@@ -8,10 +8,9 @@ use aegis_updates_api::PREFIX;
 use aegis_updates_model::access::principal::Role::{
     self, Admin, Approver, Cache, Node, Operator, Viewer,
 };
-use aegis_updates_server::http::middleware::auth::ListenerKind;
-use aegis_updates_server::http::probes;
-use aegis_updates_server::http::route::Route;
-use aegis_updates_server::http::router::{ROUTES, router};
+use aegis_updates_server::testing::{
+    ListenerKind, ROUTES, Route, api_metrics_router, api_router, probe_router,
+};
 use aegis_updates_testbed::in_process::service::secret_of;
 use axum::Router;
 use axum::body::Body;
@@ -129,7 +128,7 @@ async fn each_role_reads_exactly_its_documented_content() {
     let mut seen = BTreeSet::new();
     let socket = ListenerKind::ControlSocket { login_name: None };
     for route in ROUTES.iter() {
-        let routes = router(&marked_server().await.api);
+        let routes = api_router(&marked_server().await.api);
         let path = route.path.replace("{id}", "p-1").replace("{key}", "row");
         let uri = format!("{PREFIX}{}", sample_path(&path.replace("{node}", "node-1")));
         for (listener, default_role) in [(&ListenerKind::Network, None), (&socket, Some(Admin))] {
@@ -173,11 +172,11 @@ async fn each_role_reads_exactly_its_documented_content() {
 #[tokio::test]
 async fn probes_disclose_names_only_in_metrics_for_viewers() {
     let api = marked_server().await.api;
-    let bound_to = |address: Ipv4Addr| probes::router(api.clone(), None, address.into());
+    let bound_to = |address: Ipv4Addr| probe_router(api.clone(), None, address.into());
     for (routes, is_loopback) in [
         (bound_to(Ipv4Addr::LOCALHOST), true),
         (bound_to(Ipv4Addr::UNSPECIFIED), false),
-        (probes::api_metrics_router(api.clone(), None), false),
+        (api_metrics_router(api.clone(), None), false),
     ] {
         for caller in CALLERS {
             let may_read = is_loopback || caller.is_some_and(|role| VIEWERS.contains(&role));

@@ -6,9 +6,7 @@ use std::time::Duration;
 
 use aegis_updates_api::PREFIX;
 use aegis_updates_model::access::principal::Role;
-use aegis_updates_server::http::middleware::allowed_hosts::AllowedHosts;
-use aegis_updates_server::http::router::router;
-use aegis_updates_server::http::state::ApiState;
+use aegis_updates_server::testing::{AllowedHosts, ApiState, api_router};
 use aegis_updates_testbed::in_process::service::secret_of;
 use axum::body::Body;
 use axum::http::{Request, Response, StatusCode, header};
@@ -43,7 +41,7 @@ impl TestServer {
             request = request.header(*name, *value);
         }
         let request = request.body(Body::from("{}")).unwrap();
-        router(&self.api).oneshot(request).await.unwrap()
+        api_router(&self.api).oneshot(request).await.unwrap()
     }
 
     async fn status(&self, method: &str, path: &str, headers: &[Header<'_>]) -> u16 {
@@ -78,7 +76,7 @@ async fn static_files_are_public_with_strict_csp() {
         "/summary.js",
     ] {
         let request = Request::get(path).body(Body::empty()).unwrap();
-        let response = router(&server.api).oneshot(request).await.unwrap();
+        let response = api_router(&server.api).oneshot(request).await.unwrap();
         let policy = &response.headers()[header::CONTENT_SECURITY_POLICY];
         assert_eq!(response.status(), StatusCode::OK);
         assert!(policy.to_str().unwrap().starts_with("default-src 'none'"));
@@ -257,7 +255,7 @@ async fn rotating_token_closes_its_streams() {
         .header("authorization", bearer)
         .body(Body::empty())
         .expect("valid request");
-    let opened = router(&server.api)
+    let opened = api_router(&server.api)
         .oneshot(request)
         .await
         .expect("infallible");

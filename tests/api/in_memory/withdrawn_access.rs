@@ -5,9 +5,8 @@ use std::pin::pin;
 
 use aegis_updates_api::PREFIX;
 use aegis_updates_model::access::principal::Role;
-use aegis_updates_server::control::service::Unavailable;
-use aegis_updates_server::http::middleware::freshness::keep_confirmed;
-use aegis_updates_server::http::router::{ROUTES, router};
+use aegis_updates_raft::member::Unavailable;
+use aegis_updates_server::testing::{ROUTES, api_router, keep_confirmed};
 use aegis_updates_testbed::in_process::service::{TTL_MS, secret_of};
 use axum::body::Body;
 use axum::http::Request;
@@ -56,7 +55,7 @@ async fn open(server: &TestServer, path: &str) -> Body {
     let bearer = format!("Bearer {}", secret_of(Role::Operator));
     let request = Request::get(format!("{PREFIX}{path}")).header("authorization", bearer);
     let request = request.body(Body::empty()).unwrap();
-    let response = router(&server.api).oneshot(request).await.unwrap();
+    let response = api_router(&server.api).oneshot(request).await.unwrap();
     assert_eq!(response.status(), 200, "{path}");
     response.into_body()
 }

@@ -4,8 +4,7 @@ use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::Http;
-use aegis_updates_host_database::adapter::http::Connection;
+use aegis_updates_host_database::http::{Connection, Http};
 use aegis_updates_server::config::Config;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_host_database::copies::store_paths;
+use aegis_updates_host_database::store_paths;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::run_cli;

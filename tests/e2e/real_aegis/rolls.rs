@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use aegis_updates_host_database::copies::store_paths;
+use aegis_updates_host_database::store_paths;
 use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;

@@ -6,7 +6,7 @@ use std::fs;
 use std::process::Output;
 use std::time::UNIX_EPOCH;
 
-use aegis_updates_host_database::copies::store_paths;
+use aegis_updates_host_database::store_paths;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;

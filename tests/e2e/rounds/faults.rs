@@ -6,7 +6,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::proc;
 use aegis_updates_testbed::observer::Observer;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;

@@ -15,11 +15,7 @@ use std::time::Duration;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::plans::strategy::Strategy;
-use aegis_updates_server::http::middleware::limiter::Limiter;
-use aegis_updates_server::http::openapi;
-use aegis_updates_server::http::router::router;
-use aegis_updates_server::http::state::ApiState;
-use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_server::testing::{ApiState, Limiter, OPENAPI_PATH, api_router, serve_tcp};
 use aegis_updates_testbed::in_process::fixtures::{secret_of, spec, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use aegis_updates_testbed::variables::env_number;
@@ -128,7 +124,7 @@ async fn serve(monitor: &Arc<Monitor>, stop: &CancellationToken) -> String {
         Limiter::new(1_000_000, 1_000_000),
     );
     let monitored_router =
-        router(&api).layer(from_fn_with_state(monitor.clone(), monitor::check_request));
+        api_router(&api).layer(from_fn_with_state(monitor.clone(), monitor::check_request));
     let listener = TcpListener::bind("127.0.0.1:0")
         .await
         .expect("failed to bind a port");
@@ -149,7 +145,7 @@ async fn fuzz(program: &PathBuf, address: &str, role: Role, phases: &str, exampl
     command
         .args(["--config-file", &format!("{hooks_dir}/schemathesis.toml")])
         .arg("run")
-        .arg(format!("http://{address}{}", openapi::PATH))
+        .arg(format!("http://{address}{}", OPENAPI_PATH))
         .args(["--header", &bearer, "--phases", phases, "--checks", CHECKS])
         .args(["--max-examples", &examples.to_string(), "--no-shrink"])
         .args([

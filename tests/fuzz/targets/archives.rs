@@ -5,8 +5,8 @@ use std::fs::{self, File};
 use std::io::{Seek as _, Write as _};
 use std::path::Path;
 
-use aegis_updates_host_release::binary::archive::extract::extract;
-use aegis_updates_host_release::binary::archive::{is_archive, select_binary};
+use aegis_updates_host_release::archive::{is_archive, select_binary};
+use aegis_updates_host_release::testing::extract;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use zip::write::SimpleFileOptions;

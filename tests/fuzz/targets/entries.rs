@@ -14,7 +14,7 @@ use aegis_updates_cluster::state_machine::submission::{Position, Submission};
 use aegis_updates_cluster::state_machine::wall_clock::is_correction;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_server::control::machine::{decode_submission, encode_submission};
+use aegis_updates_server::testing::{decode_submission, encode_submission};
 use serde_json::Value;
 
 use crate::corpus::{EntrySample, entry_samples};

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 
-use aegis_updates_host_release::trust::keys::{attest, certify, keygen};
+use aegis_updates_host_release::keys::{attest, certify, keygen};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::releases::builders::Builders;
 use aegis_updates_model::releases::enclave;

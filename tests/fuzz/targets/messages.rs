@@ -10,8 +10,8 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::version::Supported;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_raft::network::bodies;
-use aegis_updates_server::control::machine::encode_submission;
-use aegis_updates_server::control::peers::wire::{
+use aegis_updates_server::testing::encode_submission;
+use aegis_updates_server::testing::wire::{
     CertifyRequest, ExplainResponse, HostCheckRequest, HostsResponse, JoinRequest, JoinResponse,
     MembershipRequest, MembershipResponse, PermitRequest, PermitResponse, PreviewRequest,
     PreviewResponse, RotateCaRequest, SampleRequest, SampleResponse, SubmitRequest, SubmitResponse,

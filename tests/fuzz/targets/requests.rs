@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use aegis_updates_api::PREFIX;
 use aegis_updates_model::access::principal::Role;
-use aegis_updates_server::http::middleware::limiter::Limiter;
-use aegis_updates_server::http::router::{ROUTES, router};
-use aegis_updates_server::http::state::ApiState;
+use aegis_updates_server::testing::{ApiState, Limiter, ROUTES, api_router};
 use aegis_updates_testbed::in_process::service::{InMemoryService, secret_of};
 use axum::body::Body;
 use axum::http::{Request, Response, header};
@@ -178,7 +176,7 @@ async fn check_request(request: Request<Body>) -> Result<Verdict, String> {
 }
 
 async fn send(api: &Arc<ApiState>, request: Request<Body>) -> Result<Response<Body>, String> {
-    match router(api).oneshot(request).await {
+    match api_router(api).oneshot(request).await {
         Ok(response) => Ok(response),
         Err(never) => match never {},
     }

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_host_release::trust::verify::summarize;
-use aegis_updates_host_release::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_host_release::testing::summarize;
+use aegis_updates_host_release::{SignedRelease, VerifiedRepository};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::releases::manifest::Manifest;
 use aegis_updates_model::releases::platform;

@@ -31,6 +31,7 @@ pub use self::error_response::ErrorResponse;
 use self::error_response::read_error_response;
 pub use self::query::{JournalQuery, LogQuery, PlanQuery, UploadQuery};
 use self::request::Request;
+#[cfg(feature = "testing")]
 pub use self::routes::{ROUTES, Route};
 pub use self::transport::UnreachableCause;
 use self::transport::{error_chain, why};

@@ -14,7 +14,7 @@ pub(super) struct Request<'a> {
 }
 
 impl<'a> Request<'a> {
-    pub const fn get(path: &'a str) -> Self {
+    pub(crate) const fn get(path: &'a str) -> Self {
         Self {
             method: Method::GET,
             path,
@@ -23,7 +23,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    pub fn post(path: &'a str, body: &impl Serialize, key: Option<String>) -> Self {
+    pub(crate) fn post(path: &'a str, body: &impl Serialize, key: Option<String>) -> Self {
         Self {
             method: Method::POST,
             path,
@@ -34,7 +34,7 @@ impl<'a> Request<'a> {
     }
 
     /// How long a working member may take. A plan's preview waits up to 3 s for each host's checks.
-    pub fn time_needed(&self) -> Duration {
+    pub(crate) fn time_needed(&self) -> Duration {
         match self.path {
             "/plans/preview" => Duration::from_secs(4),
             _ => Duration::ZERO,

@@ -41,6 +41,7 @@ use crate::summary::Summary;
 use crate::tokens::{CreateJoinToken, CreateToken, TokenMade, TokenTtl, Tokens, Whoami};
 
 /// The route that one of the client's methods calls.
+#[cfg(feature = "testing")]
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct Route {
@@ -82,6 +83,7 @@ macro_rules! routes {
         );
     )*) => {
         /// The route of each typed method. A test compares this list with the server's routes.
+        #[cfg(feature = "testing")]
         pub const ROUTES: &[Route] = &[$(Route {
             method: http_method!($sender),
             path: $path,

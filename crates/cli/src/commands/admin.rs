@@ -11,8 +11,8 @@
 use std::path::PathBuf;
 
 use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
-use aegis_updates_host_os::storage::text;
-use aegis_updates_host_release::trust::keys;
+use aegis_updates_host_os::text;
+use aegis_updates_host_release::keys;
 use aegis_updates_model::access::replacement::{Replacement, statement};
 use aegis_updates_model::base::base64::{Base64, Malformed};
 use clap::Subcommand;
@@ -95,7 +95,7 @@ fn format_replacements(replacements: &[Replacement]) -> String {
     output::cell(&replacements.iter().map(describe).collect::<Vec<_>>())
 }
 
-pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     let client = &session.client;
     let epochs: Epochs = client.epochs().await?;
     match verbs {

@@ -49,7 +49,7 @@ pub enum ArchiveVerb {
     },
 }
 
-pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<Exit, Failure> {
+pub(crate) async fn run(session: &Session, verb: ArchiveVerb) -> Result<Exit, Failure> {
     match verb {
         ArchiveVerb::Backup => return backup(session).await,
         ArchiveVerb::Restore { file } => restore(session, &file).await?,

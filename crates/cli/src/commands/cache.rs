@@ -78,7 +78,7 @@ const CACHED: &[Column<CachedValue>] = columns![CachedValue:
     "hit ratio" hit_ratio as percent,
 ];
 
-pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         CacheVerb::Get { key } => {

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Returns exit status 0 if the node can be stopped, and `Exit::Refused` (3) if not. With `wait`,
 /// retries until it can be stopped or `--timeout` expires.
-pub async fn can_stop(session: &Session, node: &str, wait: bool) -> CommandResult {
+pub(crate) async fn can_stop(session: &Session, node: &str, wait: bool) -> CommandResult {
     let started = Instant::now();
     let mut last_message = None;
     loop {

@@ -218,7 +218,7 @@ const MEMBERS: &[Column<Member>] = columns![Member:
     "MAX VERSION" supports as format_max_version,
 ];
 
-pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         ClusterVerb::Init { .. } | ClusterVerb::Join { .. } | ClusterVerb::Recover { .. } => {
@@ -359,7 +359,7 @@ async fn rotate_ca(
     provided_ca: Option<(PathBuf, PathBuf)>,
 ) -> Result<(), Failure> {
     let read = |path: &Path| {
-        let text = aegis_updates_host_os::storage::files::read_pem(path);
+        let text = aegis_updates_host_os::files::read_pem(path);
         text.map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
     };
     let provided_ca = provided_ca.map(|(certificate, key)| {

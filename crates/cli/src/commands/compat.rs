@@ -17,7 +17,7 @@ use crate::plan_lookup::active_or_newest;
 use crate::session::Session;
 
 /// Returns the summary with the current `plan`, and with the fields of `node list` in each node.
-pub async fn status(session: &Session, summary: &Summary) -> Value {
+pub(crate) async fn status(session: &Session, summary: &Summary) -> Value {
     let mut document = output::value(summary);
     if let Ok((_, plan)) = current_plan(session).await {
         add_missing(&mut document, json!({ "plan": plan }));
@@ -34,7 +34,7 @@ pub async fn status(session: &Session, summary: &Summary) -> Value {
 }
 
 /// Returns the summary with the fields of `plan explain` for the current plan.
-pub async fn explain(session: &Session, summary: &Summary) -> Value {
+pub(crate) async fn explain(session: &Session, summary: &Summary) -> Value {
     let mut document = output::value(summary);
     let Ok((cluster, Some(plan))) = current_plan(session).await else {
         return document;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::files;
 use clap::Subcommand;
 use serde::Serialize;
 use serde_json::json;

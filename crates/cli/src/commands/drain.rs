@@ -53,7 +53,7 @@ pub struct DrainArgs {
 
 /// Drains a node and follows the plan until the node is out of rotation. With `--wait`, retries
 /// until the drain can start.
-pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
+pub(crate) async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     let message = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
     session.require_reason(message)?;
     let (node, duration) = (args.node, args.lasts);
@@ -145,7 +145,7 @@ fn describe_preview(preview: &Preview, node: &str, duration: Millis) -> Result<S
 }
 
 /// Ends a drain and follows the plan until the node is back in rotation.
-pub async fn undrain(session: &Session, node: &str) -> CommandResult {
+pub(crate) async fn undrain(session: &Session, node: &str) -> CommandResult {
     let request = session.client.undrain_node(node);
     watch::post_and_watch(session, request, |_| PlanStatus::Completed).await
 }

@@ -71,7 +71,7 @@ const DIFFERENCES: &[Column<Difference>] = &[
 ];
 
 /// Applies the requested changes to a plan and prints what changed.
-pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
+pub(crate) async fn edit(session: &Session, args: EditArgs) -> CommandResult {
     let is_given = |flags: &Value| !flags.as_object().is_none_or(Map::is_empty);
     let body = EditPlan {
         deadlines: Some(strategy_json(&args.deadlines)).filter(is_given),
@@ -106,7 +106,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
 }
 
 /// Lists the recent edits of a plan.
-pub async fn edits(session: &Session, id: &str) -> CommandResult {
+pub(crate) async fn edits(session: &Session, id: &str) -> CommandResult {
     let response: Revisions = session.client.plan_revisions(id).await?;
     match session.globals.output {
         Format::Table if response.edits.is_empty() => note!("{id} has not been edited"),
@@ -117,7 +117,7 @@ pub async fn edits(session: &Session, id: &str) -> CommandResult {
 }
 
 /// Compares the requested release, nodes and options of two plans, but not their outcomes.
-pub async fn compare(session: &Session, plans: [&str; 2]) -> CommandResult {
+pub(crate) async fn compare(session: &Session, plans: [&str; 2]) -> CommandResult {
     let first = requested_fields(session, plans[0]).await?;
     let second = requested_fields(session, plans[1]).await?;
     let fields: BTreeSet<&String> = first.keys().chain(second.keys()).collect();

@@ -4,7 +4,7 @@
 
 use std::io::{self, BufRead, BufReader, Read};
 
-use aegis_updates_host_os::storage::text;
+use aegis_updates_host_os::text;
 
 /// How the first line of a backup starts.
 const HEADER_START: &str = "{\"backup\"";

@@ -33,7 +33,7 @@ pub enum HoldVerb {
     },
 }
 
-pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
+pub(crate) async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
     let client = &session.client;
     match verb {
         HoldVerb::Hold { lasts } => {

@@ -123,7 +123,7 @@ fn parse_actor(text: &str) -> Result<NodeName, String> {
     node_name::validated(name).map_err(|_| format!("`{name}` is not a valid token or node name"))
 }
 
-pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     let Verbs::Journal(verb) = verbs;
     match verb {
         JournalVerb::List(args) => list(session, &args).await,

@@ -212,7 +212,7 @@ const NODES: &[Column<Node>] = columns![Node:
     "REACHABLE" reachable, "IN PROGRESS" in_hand, "STEP" step, "ADDRESS" address,
 ];
 
-pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         NodeVerb::List => {

@@ -32,7 +32,7 @@ pub(crate) async fn list_copies(session: &Session, node: &str) -> Result<(), Fai
     Ok(())
 }
 
-pub async fn delete_copy(session: &Session, node: &str, id: &CopyId) -> Result<(), Failure> {
+pub(crate) async fn delete_copy(session: &Session, node: &str, id: &CopyId) -> Result<(), Failure> {
     let copy = describe_copy(session, node, id).await?;
     let question = format!("Delete {copy}? No rollback or restore can use it afterwards.");
     confirm::yes_no(session, &question)?;
@@ -59,7 +59,7 @@ pub(crate) async fn describe_copy(
     Ok(format!("copy {id} on {node} ({kind}, {age} old, {size})"))
 }
 
-pub async fn acknowledge_loss(session: &Session, node: &str) -> Result<(), Failure> {
+pub(crate) async fn acknowledge_loss(session: &Session, node: &str) -> Result<(), Failure> {
     let client = &session.client;
     let before: NodeResponse = client.node_linearizable(node).await?;
     let outcome: WriteOutcome = client.acknowledge_loss(node).await?;

@@ -92,7 +92,7 @@ struct UpgradeStatus<'a> {
     updates: &'a Plans,
 }
 
-pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     match verbs {
         Verbs::Status { verbose: true, .. } => print_verbose_status(session).await,
         Verbs::Status { check, .. } => status::status(session, check).await,

@@ -224,7 +224,7 @@ const PLANS: &[Column<Plan>] = columns![Plan:
     "PLAN" id, "KIND" kind, "VERSION" version, "STATUS" status, "CREATED" created_at, "BY" creator,
 ];
 
-pub async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandResult {
     match verb {
         PlanVerb::Create { release, dry_run } => {
             let body = release.into_request(session).await?;

@@ -81,7 +81,7 @@ const POLICY: &[Column<PolicyResponse>] = columns![PolicyResponse:
     "allowed URLs" url_allow, "discovery" discovery as DiscoveryPolicy::describe, "sharing" sharing as SharingPolicy::describe,
 ];
 
-pub async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         PolicyVerb::Get => {

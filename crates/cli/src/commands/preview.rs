@@ -59,7 +59,7 @@ fn format_elapsed(ms: &u64) -> String {
 
 /// Prints a preview or a dry run. A preview exits with `Exit::Refused` if the plan could not start
 /// now.
-pub async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> CommandResult {
+pub(crate) async fn preview(session: &Session, body: &CreatePlan, simulate: bool) -> CommandResult {
     if simulate {
         return run_simulation(session, body).await;
     }

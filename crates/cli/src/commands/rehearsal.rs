@@ -10,7 +10,7 @@ use crate::plan_flow::run::create_and_execute;
 use crate::session::{CommandResult, Session};
 
 /// `plan preview --rehearse`: runs a plan that ends after the rehearsal.
-pub async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult {
+pub(crate) async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult {
     body.rehearse_only = true;
     let preview = fetch_and_print(session, &body).await?;
     if !preview.ready {

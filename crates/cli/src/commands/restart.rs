@@ -39,7 +39,7 @@ pub struct RestartArgs {
     detach: bool,
 }
 
-pub async fn restart(session: &Session, args: RestartArgs) -> CommandResult {
+pub(crate) async fn restart(session: &Session, args: RestartArgs) -> CommandResult {
     let body = CreatePlan {
         strategy: Some(strategy_json(&args.strategy)),
         restore_copy: args.restore_copy,

@@ -7,7 +7,7 @@ use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Preview, RollBack};
 use aegis_updates_api::summary::Summary;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::forecast::STRANDED_WRITES;
@@ -46,7 +46,7 @@ impl Prompt<'_> {
     /// Prints the warnings and asks the question. If the rollback is certain to fail, reports that
     /// instead, and returns the exit code with which it would have ended. Requests a review if the
     /// operator can give one.
-    pub async fn confirm(
+    pub(crate) async fn confirm(
         &self,
         session: &Session,
         request: &mut RollBack,

@@ -136,7 +136,7 @@ const SCOPE: &[Column<Scope>] = columns![Scope:
     "failure" failure, "hard fork" partition_required,
 ];
 
-pub async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         ScopeVerb::List => {

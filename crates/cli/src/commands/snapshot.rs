@@ -72,7 +72,7 @@ const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
     "detail" detail,
 ];
 
-pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         SnapshotVerb::Propose { epoch, databases } => {

@@ -78,7 +78,7 @@ const WHOAMI: &[Column<Whoami>] = columns![Whoami:
     "principal" principal, "role" role, "kind" kind,
 ];
 
-pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult {
     let (client, format) = (&session.client, session.globals.output);
     match verb {
         TokenVerb::Create { role, ttl, id, key } => {
@@ -123,7 +123,7 @@ pub async fn run(session: &Session, Verbs::Token(verb): Verbs) -> CommandResult 
 }
 
 fn public_key(path: &Path) -> Result<Base64, Failure> {
-    let key = aegis_updates_host_os::storage::files::read_pem(path)
+    let key = aegis_updates_host_os::files::read_pem(path)
         .map_err(pem::Error::Io)
         .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
     let key = key.map_err(|error| {

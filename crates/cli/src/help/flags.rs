@@ -114,7 +114,7 @@ const DRAIN_FLAGS: &[&str] = &[
 ];
 
 /// Returns whether the argument affects the command at `path`, such as `node drain`.
-pub fn applies(path: &str, arg: &Arg) -> bool {
+pub(crate) fn applies(path: &str, arg: &Arg) -> bool {
     let is_listed_in = |paths: &[&str]| {
         // An entry matches whole words only, so `config` covers `config check`.
         let mut rests = paths.iter().filter_map(|entry| path.strip_prefix(entry));
@@ -142,6 +142,6 @@ pub fn applies(path: &str, arg: &Arg) -> bool {
 
 /// Returns every command path in the tables above.
 #[cfg(test)]
-pub fn paths() -> impl Iterator<Item = &'static str> {
+pub(crate) fn paths() -> impl Iterator<Item = &'static str> {
     [LOCAL, READ_ONLY, CONFIRMING].concat().into_iter()
 }

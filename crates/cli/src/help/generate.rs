@@ -9,7 +9,7 @@ use clap_complete::Shell;
 use super::Detail;
 use crate::args::Cli;
 
-pub fn completions(shell: Shell) -> String {
+pub(crate) fn completions(shell: Shell) -> String {
     // The Bash generator mistakes a hyphen in the program's name for the start of a subcommand.
     let name = if shell == Shell::Bash {
         "aegis_updates"

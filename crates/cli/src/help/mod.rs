@@ -5,7 +5,7 @@
 
 mod examples;
 mod flags;
-pub mod generate;
+pub(crate) mod generate;
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,8 @@ use super::exit;
 use crate::options::strategy;
 
 /// The top-level commands by task, with the everyday commands first.
-pub const GROUPS: &[(&str, &[&str])] = &[
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     (
         "Update the database",
         &["status", "roll", "watch", "explain", "rollback", "restart"],
@@ -39,7 +40,8 @@ pub const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// Released commands that duplicate another one, each with the documented way to do the same.
-pub const DUPLICATES: &[(&str, &str)] = &[
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) const DUPLICATES: &[(&str, &str)] = &[
     ("cluster leader", "cluster show"),
     ("plan explain", "explain [PLAN]"),
     ("plan rollback", "rollback [PLAN]"),
@@ -61,7 +63,8 @@ pub enum Detail {
 }
 
 /// Returns the parser, with its help laid out.
-pub fn command(detail: Detail) -> Command {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn command(detail: Detail) -> Command {
     let root = Cli::command();
     let globals = root.get_arguments().filter(|arg| arg.is_global_set());
     let globals: Vec<Arg> = globals.cloned().collect();

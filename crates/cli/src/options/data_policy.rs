@@ -87,7 +87,7 @@ pub(crate) fn rollback_flags(plan: &Plan) -> String {
 
 /// Formats the findings of the plan's data checks as wrapped lines. Each distinct note appears
 /// once, with the nodes that reported it.
-pub fn notes(plan: &Plan) -> Vec<String> {
+pub(crate) fn notes(plan: &Plan) -> Vec<String> {
     let mut nodes_by_note: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in &plan.nodes {
         for note in &node.data_notes {

@@ -1,6 +1,6 @@
 //! Groups of flags that several commands share.
 
-pub mod data_policy;
+pub(crate) mod data_policy;
 pub(crate) mod node_name;
 pub(crate) mod node_selector;
-pub mod strategy;
+pub(crate) mod strategy;

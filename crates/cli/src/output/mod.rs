@@ -126,7 +126,7 @@ fn print_name<T>(row: &T, columns: &[Column<T>]) {
 }
 
 /// Converts a response to a JSON value.
-pub fn value(response: &impl Serialize) -> Value {
+pub(crate) fn value(response: &impl Serialize) -> Value {
     serde_json::to_value(response).unwrap_or_default()
 }
 
@@ -155,14 +155,14 @@ fn serialize(format: Format, document: &Value) -> String {
 }
 
 /// Prints text to stdout without the trailing spaces that tables leave on each line.
-pub fn line(text: &str) {
+pub(crate) fn line(text: &str) {
     let trimmed: Vec<_> = text.lines().map(str::trim_end).collect();
     term::data(&trimmed.join("\n"));
 }
 
 /// Formats a value for a table cell: null as `-`, a boolean as `yes` or `no`, and a list with
 /// commas.
-pub fn cell(value: &impl Serialize) -> String {
+pub(crate) fn cell(value: &impl Serialize) -> String {
     format_value(&serde_json::to_value(value).unwrap_or_default())
 }
 
@@ -177,7 +177,7 @@ fn format_value(value: &Value) -> String {
 }
 
 /// Formats a byte count in binary units with one decimal, such as `2.0 GiB`.
-pub fn size(bytes: &Option<u64>) -> String {
+pub(crate) fn size(bytes: &Option<u64>) -> String {
     let Some(bytes) = *bytes else {
         return "-".to_owned();
     };

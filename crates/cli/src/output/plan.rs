@@ -52,7 +52,7 @@ fn format_data_checks(policy: &Option<DataPolicy>) -> String {
 }
 
 /// Prints a plan and its nodes as tables, or `response` as JSON or YAML.
-pub fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
+pub(crate) fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
     let format = session.globals.output;
     output::print_fields(format, response, plan, PLAN);
     if format == Format::Table && !plan.nodes.is_empty() {

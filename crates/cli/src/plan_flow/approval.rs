@@ -10,7 +10,7 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{Approve, PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::Summary;
-use aegis_updates_host_release::trust::keys;
+use aegis_updates_host_release::keys;
 use aegis_updates_model::plans::spec::Release;
 use tokio::time::sleep;
 
@@ -23,7 +23,7 @@ use crate::session::{CommandResult, Session};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shows the plan, asks for confirmation, signs the approval locally and submits it.
-pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
+pub(crate) async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
     let PlanResponse { plan, .. } = session.client.plan(id).await?;
     let Cluster { cluster, .. } = session.client.cluster().await?;
     let release = plan.release();

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::Preview;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::text::format_names;
 
 use crate::exit::Exit;
@@ -41,7 +41,7 @@ pub(crate) struct KnownRefusal<'a> {
 }
 
 impl<'a> KnownRefusal<'a> {
-    pub fn find(preview: &'a Preview) -> Option<Self> {
+    pub(crate) fn find(preview: &'a Preview) -> Option<Self> {
         let nodes = preview
             .waves
             .iter()
@@ -56,7 +56,7 @@ impl<'a> KnownRefusal<'a> {
     }
 
     /// Prints the refusal, and returns the exit code with which the plan would have ended.
-    pub fn report(&self) -> Exit {
+    pub(crate) fn report(&self) -> Exit {
         note!("{}", with_warnings(String::new(), self.cautions).trim_end());
         let nodes = format_names(&names(&self.refusing));
         term::error(format!(
@@ -66,13 +66,13 @@ impl<'a> KnownRefusal<'a> {
         Exit::PlanFailed
     }
 
-    pub fn print_advice(&self) {
+    pub(crate) fn print_advice(&self) {
         let advice = advice(&typed_arguments(), &self.groups(), &names(&self.others));
         note!("{advice}");
     }
 
     /// Returns the other nodes, if the only objection is that some nodes have no data directory.
-    pub fn without_nodes_in_memory(&self) -> Option<Omission> {
+    pub(crate) fn without_nodes_in_memory(&self) -> Option<Omission> {
         let is_in_memory =
             |node: &&PreviewNode| !node.forecast.cannot_rehearse && !node.forecast.misses_writes;
         let typed = typed_arguments();

@@ -16,7 +16,7 @@ pub(crate) enum StagingObstacle<'a> {
 }
 
 impl<'a> StagingObstacle<'a> {
-    pub fn find(preview: &'a Preview, body: &CreatePlan) -> Option<Self> {
+    pub(crate) fn find(preview: &'a Preview, body: &CreatePlan) -> Option<Self> {
         let strategy = body.strategy.as_ref();
         let allows_drift = strategy.is_some_and(|it| it["allow_drift"] == true);
         let nodes = preview.waves.iter().flatten();
@@ -26,7 +26,7 @@ impl<'a> StagingObstacle<'a> {
         Self::find_firewall(preview).or(drift)
     }
 
-    pub fn find_firewall(preview: &'a Preview) -> Option<Self> {
+    pub(crate) fn find_firewall(preview: &'a Preview) -> Option<Self> {
         let nodes = preview.waves.iter().flatten();
         let blocked =
             nodes.filter_map(|it| Some((it.node.as_str(), it.forecast.firewall.as_deref()?)));
@@ -34,7 +34,7 @@ impl<'a> StagingObstacle<'a> {
         (!blocked.is_empty()).then_some(Self::Firewall(blocked))
     }
 
-    pub fn report(&self) {
+    pub(crate) fn report(&self) {
         match self {
             Self::Firewall(blocked) => {
                 for (node, why) in blocked {

@@ -12,7 +12,8 @@ use crate::state_machine::commands::Command;
 use crate::state_machine::state::State;
 
 /// Returns the waits of a decision that was made from the same `state` and `view`.
-pub fn waits(state: &State, view: &ClusterView, decision: &Decision) -> Vec<Wait> {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn waits(state: &State, view: &ClusterView, decision: &Decision) -> Vec<Wait> {
     if !leads_open_term(state, view) {
         return vec![wait_reasons::not_leading()];
     }

@@ -8,7 +8,7 @@ use super::wait_reasons::Wait;
 use crate::state_machine::state::State;
 
 /// Returns a wait for each such host, unless an operator has marked it as down.
-pub fn waits(state: &State, view: &ClusterView) -> Vec<Wait> {
+pub(crate) fn waits(state: &State, view: &ClusterView) -> Vec<Wait> {
     let waits = view.hosts.iter().filter_map(|(name, host)| {
         let fault = host.disk_fault.as_deref()?;
         let is_expected = state.nodes.get(name)?.marked_down.is_none();

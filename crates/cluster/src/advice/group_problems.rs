@@ -14,7 +14,7 @@ use crate::state_machine::state::State;
 const LEADER_OVERLAP_MAX: Millis = Millis::seconds(10);
 
 /// Returns the problems to show an operator.
-pub fn waits(state: &State, view: &ClusterView) -> impl Iterator<Item = Wait> {
+pub(crate) fn waits(state: &State, view: &ClusterView) -> impl Iterator<Item = Wait> {
     let problems = [
         ("database_clusters_differ", different_clusters(view)),
         (

@@ -14,7 +14,7 @@ use crate::state_machine::state::State;
 /// Returns a wait if no node is serving while a plan waits for an unreachable host.
 ///
 /// A plan whose hosts are all reachable can be an intended outage, and ends it without help.
-pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
+pub(crate) fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
     state.active_plan()?;
     let may_be_serving = |node: &Node| {
         let host = view.hosts.get(&node.name);

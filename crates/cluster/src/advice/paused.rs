@@ -23,7 +23,7 @@ use crate::state_machine::state::State;
 use crate::state_machine::statements;
 
 /// Returns the wait for a paused plan, with the commands that would help.
-pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
+pub(crate) fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
     let has_spare_node = has_one_to_spare(state, view, plan);
     let as_unreachable = |node: &Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);

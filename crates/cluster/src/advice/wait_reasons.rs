@@ -40,7 +40,7 @@ pub const DATA_LOST: &str = "data_lost";
 /// The code of the wait for a loss that a host has found, and the cluster has not recorded yet.
 pub const DATA_LOSS_PENDING: &str = "data_loss_pending";
 /// The code of the wait for a failing node that is not being rolled back.
-pub const NOT_ROLLED_BACK: &str = "not_rolled_back";
+pub(crate) const NOT_ROLLED_BACK: &str = "not_rolled_back";
 /// The code of the wait that reports why the last rollback failed.
 pub const ROLLBACK_FAILED: &str = "rollback_failed";
 
@@ -104,7 +104,7 @@ pub fn describe_staging(plan: &Plan, is_rehearsing: bool) -> &'static str {
 }
 
 /// The node has been staging for `for_ms`.
-pub fn staging(plan: &Plan, node: &NodeName, is_rehearsing: bool, for_ms: u64) -> Wait {
+pub(crate) fn staging(plan: &Plan, node: &NodeName, is_rehearsing: bool, for_ms: u64) -> Wait {
     /// Most downloads finish within this time.
     const TYPICAL_MS: u64 = 20_000;
     let detail = format!("{node} is {}", describe_staging(plan, is_rehearsing));
@@ -148,7 +148,11 @@ pub(crate) fn awaiting_rollback(
 
 /// `health_error` is the database's last failed health response. It is shown only in steps in which
 /// the database should be healthy.
-pub fn host_working(node: &NodeName, step: Option<Step>, health_error: Option<&str>) -> Wait {
+pub(crate) fn host_working(
+    node: &NodeName,
+    step: Option<Step>,
+    health_error: Option<&str>,
+) -> Wait {
     let detail = match health_error.filter(|_| step >= Some(Step::Restarting)) {
         Some(health_error) if step == Some(Step::Restarting) => {
             format!("{node} is restarting: {health_error}")
@@ -227,7 +231,8 @@ pub fn removed_host_running(address: &str) -> Wait {
 }
 
 /// `left_ms` is the time until the drain ends.
-pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn drained(node: &NodeName, left_ms: u64) -> Wait {
     let detail = format!("{node} is drained, and its host is ready for maintenance");
     Wait::transient("drained", node, detail)
         .then("the node returns to rotation automatically")
@@ -248,7 +253,7 @@ pub(crate) fn drained_and_unreachable(node: &NodeName, left_ms: u64) -> Wait {
 
 /// The plan is waiting for an unreachable host. `next` is what its strategy will do, and
 /// `can_be_skipped` is whether skipping the node would let it continue.
-pub fn host_unreachable(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
+pub(crate) fn host_unreachable(node: &NodeName, next: &str, can_be_skipped: bool) -> Wait {
     let detail = format!("the plan is waiting for {node}, whose daemon is unreachable");
     let wait = Wait::transient("host_silent", node, detail).then(next);
     if can_be_skipped {
@@ -263,7 +268,8 @@ pub fn host_unreachable(node: &NodeName, next: &str, can_be_skipped: bool) -> Wa
 
 /// Returns a wait for each safety check that blocks `node`, the next to be updated. An override is
 /// suggested only if every blocking check can be overridden.
-pub fn gates<'a>(
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn gates<'a>(
     plan: PlanId,
     node: &'a NodeName,
     blocked: &'a [BlockedGate],
@@ -301,7 +307,7 @@ pub(crate) fn slot_holder_unreachable(node: &NodeName) -> Wait {
 }
 
 /// The plan is about to roll back, and an operator can still prevent that.
-pub fn rollback_notice(plan: &Plan) -> Wait {
+pub(crate) fn rollback_notice(plan: &Plan) -> Wait {
     let why = plan.detail.as_deref().unwrap_or("quorum was lost");
     Wait::transient("rollback_notice", &plan.id, why)
         .then("every updated node is rolled back")
@@ -312,7 +318,7 @@ pub fn rollback_notice(plan: &Plan) -> Wait {
 }
 
 /// The plan's release is irreversible, so a rollback is or will become impossible.
-pub fn no_return(plan: &Plan) -> Wait {
+pub(crate) fn no_return(plan: &Plan) -> Wait {
     let target = target_versions(plan);
     let detail = if plan.past_point_of_no_return {
         format!("past the point of no return: {target} changes the data irreversibly")
@@ -324,7 +330,7 @@ pub fn no_return(plan: &Plan) -> Wait {
     Wait::new(WaitKind::Offer, "no_return", None, detail)
 }
 
-pub fn cancelling(plan: &Plan) -> Wait {
+pub(crate) fn cancelling(plan: &Plan) -> Wait {
     let detail = "the plan is being cancelled; any node in progress is finished first";
     Wait::transient("cancelling", &plan.id, detail)
         .then("the plan then ends")
@@ -354,7 +360,7 @@ pub(crate) fn rollback_failed(plan: &Plan) -> Option<Wait> {
     Some(Wait::offer(ROLLBACK_FAILED, &id, detail))
 }
 
-pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
+pub(crate) fn needs_operator(node: &NodeName, why: &str) -> Wait {
     let detail = format!("{node} did not recover: {why}");
     Wait::transient("needs_operator", node, detail)
         .then("the plan ends when no node is in progress")
@@ -362,7 +368,12 @@ pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
 
 /// The plan lacks approvals. `approvers` lists those who have approved. `missing` lists the
 /// specific approvers who are still required.
-pub fn not_approved(plan: PlanId, needed: usize, approvers: &[String], missing: &[String]) -> Wait {
+pub(crate) fn not_approved(
+    plan: PlanId,
+    needed: usize,
+    approvers: &[String],
+    missing: &[String],
+) -> Wait {
     let outstanding = match needed.saturating_sub(approvers.len()) {
         _ if !missing.is_empty() => format!("approval from {}", missing.join(" and ")),
         1 => "one approval from another approver".to_owned(),
@@ -382,7 +393,7 @@ pub fn not_approved(plan: PlanId, needed: usize, approvers: &[String], missing: 
         .help("to cancel it", format!("aegis-updates plan cancel {plan}"))
 }
 
-pub fn not_executed(plan: PlanId) -> Wait {
+pub(crate) fn not_executed(plan: PlanId) -> Wait {
     let detail = format!("{plan} was created but has not been started");
     Wait::offer("not_executed", &plan, detail)
         .then("the plan expires unless it is started")
@@ -408,7 +419,7 @@ pub(crate) fn queued_behind(plan: PlanId, active_plan: PlanId) -> Wait {
 }
 
 /// `is_serving` is the result of the leader's own probe of the database, if it has one.
-pub fn daemon_unreachable(node: &NodeName, is_serving: Option<bool>) -> Wait {
+pub(crate) fn daemon_unreachable(node: &NodeName, is_serving: Option<bool>) -> Wait {
     let detail = match is_serving {
         Some(true) => format!("the daemon on {node} is unreachable; its database is still serving"),
         Some(false) => {
@@ -435,13 +446,14 @@ pub(crate) fn state_diverged(node: &NodeName) -> Wait {
         )
 }
 
-pub fn database_down(node: &NodeName, why: &str) -> Wait {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn database_down(node: &NodeName, why: &str) -> Wait {
     let detail = format!("the database on {node} is unhealthy: {why}");
     Wait::needs_operator("database_down", node, detail)
         .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
 }
 
-pub fn drifted(node: &NodeName, problem: &str) -> Wait {
+pub(crate) fn drifted(node: &NodeName, problem: &str) -> Wait {
     let detail = format!("{node} was changed outside aegis-updates: {problem}");
     Wait::needs_operator("drifted", node, detail).help(
         "if the change was intended",
@@ -454,7 +466,8 @@ pub(crate) fn host_trouble(node: &NodeName, problem: &str) -> Wait {
     Wait::needs_operator("host_trouble", node, format!("{node}: {problem}"))
 }
 
-pub fn out_of_rotation(node: &NodeName) -> Wait {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn out_of_rotation(node: &NodeName) -> Wait {
     let detail = format!("{node} is healthy but out of rotation");
     Wait::transient("out_of_balancer", node, detail)
         .then("its daemon returns it to rotation automatically")
@@ -507,7 +520,7 @@ pub(crate) fn release_available(
 
 /// `nodes` still run a revoked release. `scheduled_rollbacks` lists those that will be rolled back
 /// automatically, and when.
-pub fn revoked(
+pub(crate) fn revoked(
     quarantine: &Quarantine,
     nodes: &[&NodeName],
     scheduled_rollbacks: &[(&Plan, NodeName, RollbackTiming<'_>)],
@@ -539,7 +552,7 @@ pub fn revoked(
     ))
 }
 
-pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
+pub(crate) fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
     let detail =
         format!("release {version} is blocked: {builder} built a different binary from its source");
     Wait::new(WaitKind::NeedsPerson, "builders_disagree", None, detail).help(
@@ -553,7 +566,7 @@ pub const REPLACING_CA: &str = "replacing_ca";
 
 /// The certificate authority (CA) is being rotated. `lagging` lists the members that have not
 /// completed the phase or are unreachable.
-pub fn ca_rotation(phase: Phase, lagging: &[&NodeName]) -> Wait {
+pub(crate) fn ca_rotation(phase: Phase, lagging: &[&NodeName]) -> Wait {
     let (condition, next_action) = match phase {
         Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
         Phase::Present => (
@@ -588,7 +601,7 @@ pub fn ca_rotation(phase: Phase, lagging: &[&NodeName]) -> Wait {
 }
 
 /// An operator has placed a hold, which blocks new updates.
-pub fn held(detail: &str) -> Wait {
+pub(crate) fn held(detail: &str) -> Wait {
     let wait = Wait::new(WaitKind::Offer, "held", None, detail);
     let release_command = "aegis-updates cluster release-hold";
     wait.help("to release your own hold", release_command).help(
@@ -624,7 +637,7 @@ pub fn with_outside_peers(observe_only: Wait, peers: &[String]) -> Wait {
     wait
 }
 
-pub fn observe_only(nodes: &[&str]) -> Wait {
+pub(crate) fn observe_only(nodes: &[&str]) -> Wait {
     let detail = format!(
         "observe-only (adopted but not armed): {}",
         format_names(nodes)

@@ -15,7 +15,7 @@ use crate::state_machine::plan_start::check_ready_to_start;
 use crate::state_machine::state::State;
 
 /// Returns the automatic rollback or roll that can start now. A rollback takes priority.
-pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
+pub(crate) fn next(state: &State, view: &ClusterView) -> Option<Command> {
     let can_open_window = clock::check(state, view).is_ok();
     let rollback = roll_back_revoked::due(state)
         .filter(|(plan, _)| can_open_window || rolls_back_immediately(state, plan.id))
@@ -56,7 +56,7 @@ pub fn unhealthy_nodes<'a>(
 
 /// Returns the reasons that would currently keep the newest release from being rolled out when its
 /// update window opens.
-pub fn blockers(state: &State, view: &ClusterView) -> Vec<Reason> {
+pub(crate) fn blockers(state: &State, view: &ClusterView) -> Vec<Reason> {
     let Some((_, mut blockers)) = roll_newest::blockers(state) else {
         return Vec::new();
     };

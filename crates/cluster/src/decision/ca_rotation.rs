@@ -9,7 +9,7 @@ use crate::state_machine::commands::{AdvanceCaRotation, Command};
 use crate::state_machine::state::State;
 
 /// Returns the command that advances the rotation, if every member is ready.
-pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
+pub(crate) fn next(state: &State, view: &ClusterView) -> Option<Command> {
     let step = state.head.ca_rotation.as_ref()?.step;
     let is_due = lagging_members(state, view, step).is_empty();
     is_due.then(|| {

@@ -79,14 +79,14 @@ pub enum Delay {
 }
 
 impl Decision {
-    pub fn propose(command: Command) -> Self {
+    pub(crate) fn propose(command: Command) -> Self {
         Self {
             proposal: Some(command),
             ..Self::default()
         }
     }
 
-    pub fn wait(delays: Vec<(PlanId, Delay)>) -> Self {
+    pub(crate) fn wait(delays: Vec<(PlanId, Delay)>) -> Self {
         Self {
             delays,
             ..Self::default()

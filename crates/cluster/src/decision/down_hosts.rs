@@ -18,7 +18,7 @@ use crate::state_machine::state::State;
 
 /// Removes the mark of a node that is back on a current release, or skips an absent node that a
 /// rollback would wait for.
-pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
+pub(crate) fn next(state: &State, view: &ClusterView) -> Option<Command> {
     let mut marked = state.nodes.values().filter(|it| it.marked_down.is_some());
     marked.find_map(|node| {
         let host = view.hosts.get(&node.name)?;

@@ -61,7 +61,7 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
 
 /// Returns every check that currently blocks the rollback of `node`. A database that does not
 /// respond needs only a Raft quorum and a stable membership.
-pub fn for_rollback(
+pub(crate) fn for_rollback(
     state: &State,
     view: &ClusterView,
     plan: &Plan,
@@ -100,13 +100,13 @@ pub(crate) fn other_databases(
 }
 
 /// Returns the health of every node that has a recent sample.
-pub fn fresh_health(view: &ClusterView) -> ObservedHealth<'_> {
+pub(crate) fn fresh_health(view: &ClusterView) -> ObservedHealth<'_> {
     let hosts = view.hosts.iter();
     ObservedHealth::new(hosts.filter_map(|(name, host)| Some((name, host.fresh_health()?))))
 }
 
 /// Returns the recent health samples in the form that a grant records.
-pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
+pub(crate) fn evidence(view: &ClusterView) -> Vec<Evidence> {
     let samples = view.hosts.iter().filter_map(|(name, host)| {
         let sample = host.fresh_sample()?;
         Some(Evidence {
@@ -136,7 +136,11 @@ pub(crate) fn quorum_acknowledged(view: &ClusterView) -> Result<(), BlockedGate>
 /// Checks that the caught-up voters would still form a majority if `candidate` and every node that
 /// is already being disrupted (holds a slot) never came back. Clusters with fewer than three voters
 /// are exempt.
-pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<(), BlockedGate> {
+pub(crate) fn members(
+    state: &State,
+    view: &ClusterView,
+    candidate: &Node,
+) -> Result<(), BlockedGate> {
     let configured = &state.head.membership.voters;
     if configured.len() < 3 {
         return Ok(());

@@ -13,7 +13,7 @@ use super::handover;
 
 /// Blocks an update while the group has such a problem. Restarts, rollbacks and the update of a
 /// database that is down proceed, because they may be the remedy.
-pub fn check(view: &ClusterView, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
+pub(crate) fn check(view: &ClusterView, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     handover::check_hard_fork(view, plan)?;
     if !plan.is_update()
         || view

@@ -17,7 +17,7 @@ use crate::state_machine::state::State;
 ///
 /// If the candidate is caught up, the others count only if they are too. Otherwise it is enough that
 /// they respond, because the group may have no leader until the candidate is repaired.
-pub fn check(
+pub(crate) fn check(
     state: &State,
     view: &ClusterView,
     plan: &Plan,

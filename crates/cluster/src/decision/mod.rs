@@ -13,7 +13,7 @@
 //! `advice` describes the results to operators. No decision depends on it.
 
 pub mod automatic;
-pub mod ca_rotation;
+pub(crate) mod ca_rotation;
 pub(crate) mod clock;
 pub mod decide;
 mod down_hosts;
@@ -27,11 +27,11 @@ mod missing_data;
 mod no_return;
 pub mod order;
 pub mod permit;
-pub mod quorum;
+pub(crate) mod quorum;
 mod recovery;
 mod replication;
-pub mod rollback;
-pub mod rollout;
+pub(crate) mod rollback;
+pub(crate) mod rollout;
 pub mod window;
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use crate::state_machine::state::State;
 /// Returns the command for an update whose rollback target can no longer run in the database's group.
 ///
 /// Below cluster version 3 nothing is recorded, and the first host refuses the rollback.
-pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
+pub(crate) fn next(state: &State, view: &ClusterView) -> Option<Command> {
     if state.head.version < Cluster::THIRD {
         return None;
     }

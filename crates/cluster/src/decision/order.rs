@@ -95,7 +95,7 @@ pub(crate) fn rollback_order<'a>(
 }
 
 /// Returns whether a recent sample shows the node as unhealthy. A node of unknown health is not.
-pub fn is_unhealthy(view: &ClusterView, node: &Node) -> bool {
+pub(crate) fn is_unhealthy(view: &ClusterView, node: &Node) -> bool {
     view.hosts
         .get(&node.name)
         .and_then(|host| host.fresh_health())

@@ -15,7 +15,7 @@ use crate::state_machine::state::State;
 ///
 /// Two nodes can both have a grant, if they were down when they got it. Their names then decide
 /// which gets its permits first, so that two simultaneous requests cannot both pass.
-pub fn check_one_at_a_time(
+pub(crate) fn check_one_at_a_time(
     state: &State,
     view: &ClusterView,
     plan: &Plan,

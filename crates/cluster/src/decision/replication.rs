@@ -73,7 +73,7 @@ fn serving_replica<'a>(view: &'a ClusterView, name: &NodeName) -> Option<&'a Sam
 }
 
 /// Returns whether an operator has decided to proceed without this node.
-pub fn is_excluded(plan: &Plan, node: &Node) -> bool {
+pub(crate) fn is_excluded(plan: &Plan, node: &Node) -> bool {
     let status = plan.nodes.get(&node.name).map(|progress| &progress.status);
     node.marked_down.is_some()
         || matches!(status, Some(Status::Skipped { .. }))

@@ -18,7 +18,7 @@ use crate::state_machine::state::State;
 
 /// Returns the next rollback grant or leadership transfer, or the reasons for waiting. No further
 /// node is rolled back once one needs an operator.
-pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
+pub(crate) fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     let stuck_node = plan
         .nodes
         .iter()

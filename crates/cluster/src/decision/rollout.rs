@@ -18,7 +18,7 @@ use crate::state_machine::commands::{Command, Grant, Purpose, RecordHandoffFailu
 use crate::state_machine::state::State;
 
 /// Returns the plan's next grant or leadership transfer, or the reasons that it is waiting.
-pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
+pub(crate) fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     let mut delays = Vec::new();
     for (name, progress, node) in plan.nodes.join(&state.nodes) {
         match &progress.status {
@@ -114,7 +114,7 @@ fn grant_next(
 
 /// Transfers leadership away from this member. If no voter can take over, it proposes to record the
 /// failed transfer.
-pub fn transfer_leadership(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
+pub(crate) fn transfer_leadership(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     match handoff::target(state, view, plan) {
         Some(target) => Decision {
             handoff: Some(target),
@@ -128,7 +128,7 @@ pub fn transfer_leadership(state: &State, view: &ClusterView, plan: &Plan) -> De
 }
 
 /// Builds a grant for `node`, including the health samples that justify it.
-pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> Command {
+pub(crate) fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> Command {
     let mut evidence = gates::evidence(view);
     Command::Grant(Grant {
         plan: plan.id,
@@ -141,6 +141,6 @@ pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> 
     })
 }
 
-pub fn is_reachable(view: &ClusterView, name: &NodeName) -> bool {
+pub(crate) fn is_reachable(view: &ClusterView, name: &NodeName) -> bool {
     view.fresh_sample(name).is_some()
 }

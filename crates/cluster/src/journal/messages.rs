@@ -114,7 +114,7 @@ pub(crate) fn describe_plan_purpose(kind: Kind, version: Option<&str>) -> String
 }
 
 /// Describes the step that a node entered. Returns `None` for steps that take only a moment.
-pub fn describe_step(node: &NodeName, step: Step) -> Option<String> {
+pub(crate) fn describe_step(node: &NodeName, step: Step) -> Option<String> {
     match step {
         Step::Flushing | Step::BackingUp | Step::Swapping => None,
         _ => Some(format!("{node} is {}", step.description())),
@@ -167,7 +167,7 @@ pub(crate) fn describe_invalidation(keys: &[String], epoch: u64) -> String {
 }
 
 /// Joins up to three names with "and", and abbreviates a longer list.
-pub fn names(nodes: &[NodeName]) -> String {
+pub(crate) fn names(nodes: &[NodeName]) -> String {
     let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     match names.len() {
         ..=3 => names.join(" and "),

@@ -56,7 +56,7 @@ pub(crate) fn are_required(state: &State) -> bool {
 }
 
 /// Returns the token IDs of the approvers of every scope that contains one of the plan's nodes.
-pub fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
+pub(crate) fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
     approvers_of(state, plan.requested_nodes.as_ref())
 }
 

@@ -17,7 +17,7 @@ use super::table::Row;
 use crate::policy::Reason;
 
 /// The code of the reason and the wait for `ClusterMeta::is_policy_unconfirmed`.
-pub const POLICY_UNCONFIRMED: &str = "policy_unconfirmed";
+pub(crate) const POLICY_UNCONFIRMED: &str = "policy_unconfirmed";
 
 /// What remains of a release's plans.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ impl Row for Attempt {
 }
 
 /// Returns the newest plan that attempted this release. That plan may no longer be stored.
-pub fn plan_of(state: &State, sha256: &Digest) -> Option<PlanId> {
+pub(crate) fn plan_of(state: &State, sha256: &Digest) -> Option<PlanId> {
     let mut plans = state.plans.values().rev();
     let stored = plans.find(|plan| attempted_release(state, plan) == Some(*sha256));
     let past = state.attempts.get(sha256);
@@ -95,7 +95,7 @@ pub(crate) fn prune_plans(state: &mut State, should_keep: impl Fn(&Plan) -> bool
 }
 
 /// Returns the reason that holds back automatic rolls after the restore of an older backup.
-pub fn unconfirmed_policy(state: &State) -> Option<Reason> {
+pub(crate) fn unconfirmed_policy(state: &State) -> Option<Reason> {
     state.head.is_policy_unconfirmed.then(|| Reason::Refused {
         code: POLICY_UNCONFIRMED,
         detail: "automatic rolls wait until `policy set` is repeated, because the \

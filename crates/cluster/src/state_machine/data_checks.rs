@@ -28,7 +28,7 @@ const NOTES_MAX: usize = 16;
 const NOTE_CHARS_MAX: usize = 400;
 
 /// Returns the policy for a node's next intent, or `None` if its data is not checked.
-pub fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<DataPolicy> {
+pub(crate) fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<DataPolicy> {
     // Restoring a database backup discards data on purpose.
     let policy = plan
         .data
@@ -48,7 +48,7 @@ pub fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<Dat
 
 /// Records a host's findings. Also pauses the plan if `pause` is set, which means that the host
 /// dropped replicated writes. From a rehearsal, it makes a requested review due instead.
-pub fn record(
+pub(crate) fn record(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,

@@ -26,18 +26,18 @@ use super::state::State;
 
 /// The health of each database when the leader decided. The grant records it, because no other
 /// member has the samples.
-pub struct ObservedHealth<'a>(Vec<(&'a NodeName, bool)>);
+pub(crate) struct ObservedHealth<'a>(Vec<(&'a NodeName, bool)>);
 
 impl<'a> ObservedHealth<'a> {
     /// Takes the health of each node that has a recent sample.
-    pub fn new(samples: impl IntoIterator<Item = (&'a NodeName, bool)>) -> Self {
+    pub(crate) fn new(samples: impl IntoIterator<Item = (&'a NodeName, bool)>) -> Self {
         let mut samples: Vec<_> = samples.into_iter().collect();
         samples.sort_by_key(|(name, _)| *name);
         Self(samples)
     }
 
     /// Returns `None` if the node has no recent sample.
-    pub fn healthy(&self, node: &NodeName) -> Option<bool> {
+    pub(crate) fn healthy(&self, node: &NodeName) -> Option<bool> {
         let index = self.0.binary_search_by_key(&node, |(name, _)| name).ok()?;
         self.0.get(index).map(|(_, healthy)| *healthy)
     }
@@ -47,14 +47,14 @@ impl<'a> ObservedHealth<'a> {
         sorted_lookup(self.0.iter().copied())
     }
 
-    pub fn is_unhealthy(&self, node: &NodeName) -> bool {
+    pub(crate) fn is_unhealthy(&self, node: &NodeName) -> bool {
         self.healthy(node) == Some(false)
     }
 }
 
 /// Returns every check that blocks the update of this node, except those that an operator has
 /// overridden.
-pub fn for_update(
+pub(crate) fn for_update(
     state: &State,
     observed_health: &ObservedHealth<'_>,
     plan: &Plan,
@@ -79,7 +79,7 @@ pub fn for_update(
 /// An unhealthy node skips these checks. Suppose that a release crashes on two nodes, and the first
 /// host is unreachable. If the second node waited for the first to recover, it would stay down
 /// indefinitely although its old binary is available.
-pub fn for_rollback(
+pub(crate) fn for_rollback(
     state: &State,
     observed_health: &ObservedHealth<'_>,
     plan: &Plan,
@@ -219,7 +219,7 @@ fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
 /// at any moment. The count is repeated when the grant is applied, because slots can change after
 /// the decision. Otherwise a rollback that was decided while its node held a slot could be applied
 /// after that slot was freed, and leave too few databases.
-pub fn check_min_available(
+pub(crate) fn check_min_available(
     state: &State,
     observed_health: &ObservedHealth<'_>,
     plan: &Plan,
@@ -310,7 +310,7 @@ fn check_earlier_zones(
 ///
 /// Also blocks the drain of a node whose host has joined but whose daemon never started, because it
 /// would hold its slot until then. Other plans stage first, so their hosts have already responded.
-pub fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), BlockedGate> {
+pub(crate) fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), BlockedGate> {
     let membership = &state.head.membership;
     let block = |detail: String| Err(BlockedGate::new(Gate::Membership, detail));
     if membership.is_changing() {

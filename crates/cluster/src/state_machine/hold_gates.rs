@@ -88,7 +88,8 @@ pub fn active_holds(state: &State) -> impl Iterator<Item = (&String, &Hold)> {
 }
 
 /// Returns an error while a hold is active. The message describes the hold that expires last.
-pub fn hold(state: &State) -> Result<(), BlockedGate> {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn hold(state: &State) -> Result<(), BlockedGate> {
     let mut sorted_holds: Vec<_> = active_holds(state).collect();
     sorted_holds.sort_by_key(|(_, hold)| Reverse(hold.until_wall_ms));
     let Some(((holder, hold), others)) = sorted_holds.split_first() else {

@@ -11,7 +11,7 @@ use super::state::{Reply, Request, State};
 use super::submission::RequestKey;
 
 /// The result of looking up an idempotency key.
-pub enum KeyLookup {
+pub(crate) enum KeyLookup {
     /// The command must not run. Holds the stored reply, or a refusal if the key was reused or the
     /// table is full.
     Resolved(Result<Reply, Refusal>),
@@ -27,7 +27,7 @@ pub enum KeyLookup {
 /// Each principal has a quota, and emergency stops run even without room. The CLI always sends a
 /// key, so a looping script could otherwise fill the table for a day and keep operators from
 /// pausing a failing plan. Repeating such a stop is harmless.
-pub fn look_up(
+pub(crate) fn look_up(
     state: &mut State,
     actor: &Principal,
     request: &RequestKey,

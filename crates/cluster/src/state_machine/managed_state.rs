@@ -152,7 +152,7 @@ pub fn cluster_version<'a>(
 ///
 /// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
 /// journal has the history of its plans.
-pub fn import(state: &mut State, rows: &[Stored]) -> Result<Vec<Restriction>, RowError> {
+pub(crate) fn import(state: &mut State, rows: &[Stored]) -> Result<Vec<Restriction>, RowError> {
     let backup = Backup::read(rows)?;
     let current_settings = state.head.cluster.as_ref().map(|it| &it.settings);
     let lifted = backup.lifted(current_settings, state.scopes.values());

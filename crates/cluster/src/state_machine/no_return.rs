@@ -51,7 +51,7 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
 }
 
 /// Returns the releases that may have irreversibly converted a node's data.
-pub fn passed(state: &State) -> impl Iterator<Item = &Release> {
+pub(crate) fn passed(state: &State) -> impl Iterator<Item = &Release> {
     let plans = state
         .plans
         .values()

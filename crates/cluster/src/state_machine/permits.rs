@@ -22,7 +22,7 @@ use super::transitions::wrong_node_status;
 /// The request must be a new attempt for the node's newest, unfinished generation, so a delayed or
 /// replayed request cannot repeat a step (I7, I8). The plan must still need the step, so a host
 /// cannot stop its database after a pause or a skip.
-pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Refusal> {
+pub(crate) fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Refusal> {
     let name = || node.name.clone();
     let stale_error = || Refusal::StaleGeneration {
         node: name(),

@@ -68,7 +68,7 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, RowError> {
 }
 
 /// Reads only the cluster version from a row, whose other fields may be unknown to this build.
-pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, RowError> {
+pub(crate) fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, RowError> {
     #[derive(Deserialize)]
     struct VersionOnly {
         #[serde(default)]

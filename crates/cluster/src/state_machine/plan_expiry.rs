@@ -8,7 +8,7 @@ use super::apply::Context;
 use super::state::State;
 use super::transitions::transition_plan;
 
-pub const fn has_expired(plan: &Plan, now_wall_ms: u64) -> bool {
+pub(crate) const fn has_expired(plan: &Plan, now_wall_ms: u64) -> bool {
     plan.created_wall_ms < now_wall_ms.saturating_sub(PENDING_EXPIRY.0)
 }
 

@@ -105,7 +105,7 @@ pub(crate) fn set_targets(
 }
 
 /// Makes the plan active, and tells each node's host to stage its target binary.
-pub fn start(
+pub(crate) fn start(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,
@@ -140,7 +140,7 @@ pub fn start(
 
 /// Gives the node a new generation with an intent to stage its target. A slot left from an earlier
 /// plan passes to this one.
-pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refusal> {
+pub(crate) fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refusal> {
     let plan = state.plan(id)?;
     let Some(target) = plan.target_of(name) else {
         return Err(Refusal::Internal {

@@ -20,7 +20,7 @@ use super::state::State;
 use crate::journal::fact::Fact;
 
 /// Returns an error if the release is quarantined or revoked.
-pub fn check(state: &State, release: &Release) -> Result<(), Refusal> {
+pub(crate) fn check(state: &State, release: &Release) -> Result<(), Refusal> {
     let Some(existing) = state.quarantine.get(&release.sha256) else {
         return Ok(());
     };
@@ -51,7 +51,7 @@ pub fn distinguishing_digest(state: &State, release: &Release) -> Option<Digest>
 ///
 /// A revocation replaces any other cause and is never replaced. Otherwise an operator could lift it
 /// as an ordinary quarantine.
-pub fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine) -> bool {
+pub(crate) fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine) -> bool {
     let existing = state.quarantine.get(&quarantine.sha256);
     if existing.is_some_and(|existing| existing.is_revoked() || !quarantine.is_revoked()) {
         return false;
@@ -66,7 +66,7 @@ pub fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quarantine)
 }
 
 /// Quarantines every release that the repository has revoked.
-pub fn revoke(
+pub(crate) fn revoke(
     state: &mut State,
     context: &mut Context<'_>,
     revoked: &BTreeMap<Digest, Revocation>,

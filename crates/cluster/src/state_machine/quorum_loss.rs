@@ -78,7 +78,7 @@ pub(crate) fn rolls_back_after_loss(plan: &Plan) -> bool {
 /// describes the gap in the stored cause.
 ///
 /// An ordinary leader change is shorter, and must not cause a rollback.
-pub fn check_commit_gap(
+pub(crate) fn check_commit_gap(
     state: &mut State,
     context: &mut Context<'_>,
     gap_ms: u64,

@@ -12,7 +12,7 @@ use super::state::State;
 
 /// Returns each node's running binary, or its installed binary if the database is down. Fails if a
 /// binary or version is unknown.
-pub fn targets(
+pub(crate) fn targets(
     state: &State,
     names: &BTreeSet<NodeName>,
 ) -> Result<BTreeMap<NodeName, Binary>, Refusal> {

@@ -59,7 +59,7 @@ pub(crate) fn is_manual(state: &State, plan: &Plan) -> bool {
 }
 
 /// Returns the plan's strategy with the preference applied. The plan stores it when it starts.
-pub fn strategy(state: &State, plan: &Plan) -> Strategy {
+pub(crate) fn strategy(state: &State, plan: &Plan) -> Strategy {
     let preference = for_update(state, plan.requested_nodes.as_ref(), &plan.strategy);
     let (on_node_failure, on_quorum_loss) = match preference.filter(|_| plan.is_update()) {
         None => return plan.strategy.clone(),

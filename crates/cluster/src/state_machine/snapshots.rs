@@ -60,7 +60,7 @@ pub fn blocking_snapshot(state: &State) -> Option<&StateSnapshot> {
         .find(|snapshot| snapshot.blocks_writes())
 }
 
-pub fn check_writes_allowed(state: &State) -> Result<(), Refusal> {
+pub(crate) fn check_writes_allowed(state: &State) -> Result<(), Refusal> {
     match blocking_snapshot(state) {
         None => Ok(()),
         Some(snapshot) => Err(Refusal::WriterFenced {
@@ -82,7 +82,7 @@ pub fn captured_at(state: &State, index: u64) -> Option<SnapshotId> {
 /// the next fence.
 ///
 /// Runs after every accepted command, and depends only on the current state.
-pub fn settle(state: &mut State, context: &mut Context<'_>) {
+pub(crate) fn settle(state: &mut State, context: &mut Context<'_>) {
     // Propose a snapshot after enough identity epochs or plans.
     let last_snapshot_identity_epoch = state.head.snapshot_identity_epoch;
     let epochs_elapsed = state
@@ -214,7 +214,12 @@ fn record_divergence(state: &mut State, context: &mut Context<'_>, snapshot: &St
 
 /// Gives the snapshot its final status and records it in the journal. A completed snapshot also
 /// prunes old plans and snapshots.
-pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &StateSnapshot, status: Status) {
+pub(crate) fn end(
+    state: &mut State,
+    context: &mut Context<'_>,
+    snapshot: &StateSnapshot,
+    status: Status,
+) {
     match &status {
         Status::Committed { digest, .. } => {
             state.head.snapshot_epoch = snapshot.epoch;

@@ -344,7 +344,7 @@ impl State {
         self.plans.get(&id).ok_or(Refusal::UnknownPlan { plan: id })
     }
 
-    pub fn plan_mut(&mut self, id: PlanId) -> Result<&mut Plan, Refusal> {
+    pub(crate) fn plan_mut(&mut self, id: PlanId) -> Result<&mut Plan, Refusal> {
         let plan = self.plans.get_mut(&id);
         plan.ok_or(Refusal::UnknownPlan { plan: id })
     }
@@ -373,7 +373,11 @@ impl State {
     }
 
     /// Like `name_of`, but checks `likely_node` first to avoid a scan of all nodes.
-    pub fn name_with_hint(&self, actor: &Principal, likely_node: Option<&NodeName>) -> String {
+    pub(crate) fn name_with_hint(
+        &self,
+        actor: &Principal,
+        likely_node: Option<&NodeName>,
+    ) -> String {
         let likely_node = likely_node.and_then(|name| self.nodes.get(name));
         let mut nodes = likely_node.into_iter().chain(self.nodes.values());
         let mut node = |member| match nodes.find(|node| node.member == member) {
@@ -395,7 +399,7 @@ impl State {
     }
 
     /// Returns the nodes other than `except` that hold a slot, and so may be down.
-    pub fn other_slot_holders<'a>(
+    pub(crate) fn other_slot_holders<'a>(
         &'a self,
         except: &'a NodeName,
     ) -> impl Iterator<Item = &'a Node> {
@@ -405,7 +409,7 @@ impl State {
     }
 
     /// Returns the nodes other than `except` that hold no slot. Only these can count as available.
-    pub fn other_nodes_without_slot<'a>(
+    pub(crate) fn other_nodes_without_slot<'a>(
         &'a self,
         except: &'a NodeName,
     ) -> impl Iterator<Item = &'a Node> {

@@ -24,10 +24,10 @@ use super::state::State;
 
 /// Formats stored messages in the wording of one cluster version.
 #[derive(Debug, Clone, Copy)]
-pub struct StoredText(Cluster);
+pub(crate) struct StoredText(Cluster);
 
 impl State {
-    pub const fn stored_text(&self) -> StoredText {
+    pub(crate) const fn stored_text(&self) -> StoredText {
         StoredText(self.head.version)
     }
 }
@@ -50,147 +50,147 @@ format_args!($v1).to_string()
 
 messages! {
     // Why a plan paused, failed or rolled back.
-    pub alarm(detail) {
+    pub(crate) alarm(detail) {
         v1: "an alarm: {detail}",
         v2: "internal error: {detail}",
     }
-    pub paused_by(actor) {
+    pub(crate) paused_by(actor) {
         v1: "{actor} paused it",
         v2: "{actor} paused the plan",
     }
-    pub hard_fork_stopped() {
+    pub(crate) hard_fork_stopped() {
         v1: "somebody stopped it",
         v2: "an operator stopped the plan",
     }
-    pub cancel_timed_out() {
+    pub(crate) cancel_timed_out() {
         v1: "cancelled; a host in hand did not answer",
         v2: "cancelled; a host with an update in progress did not respond",
     }
-    pub canary_healthy(node) {
+    pub(crate) canary_healthy(node) {
         v1: "{node} went first, and is well",
         v2: "canary {node} is healthy",
     }
-    pub canaries_healthy(nodes) {
+    pub(crate) canaries_healthy(nodes) {
         v1: "{nodes} went first, and are well",
         v2: "canaries {nodes} are healthy",
     }
-    pub release_quarantined(version, why) {
+    pub(crate) release_quarantined(version, why) {
         v1: "{version} is not rolled any more: {why}",
         v2: "{version} can no longer be rolled: {why}",
     }
-    pub epoch_fenced(plan, made, now) {
+    pub(crate) epoch_fenced(plan, made, now) {
         v1: "plan {plan} cannot begin any more: it was made in epoch {made}, and a change of members, administrators or trust, or `epoch advance`, has begun epoch {now}",
         v2: "plan {plan} can no longer start: the identity epoch advanced from {made} to {now}, either manually or because members, administrators or the trusted repository changed",
     }
-    pub snapshot_failed(why) {
+    pub(crate) snapshot_failed(why) {
         v1: "its snapshot was not taken: {why}",
         v2: "the plan's state snapshot was aborted: {why}",
     }
-    pub daemon_unreachable(node) {
+    pub(crate) daemon_unreachable(node) {
         v1: "the daemon of {node} was silent",
         v2: "the daemon on {node} was unreachable",
     }
-    pub handoff_failed() {
+    pub(crate) handoff_failed() {
         v1: "leadership could not be handed over",
         v2: "failed to transfer leadership",
     }
-    pub changed_externally(node, detail) {
+    pub(crate) changed_externally(node, detail) {
         v1: "somebody else changed {node}: {detail}",
         v2: "{node} was changed outside aegis-updates: {detail}",
     }
-    pub needs_operator(nodes) {
+    pub(crate) needs_operator(nodes) {
         v1: "an operator is needed at {nodes}",
         v2: "manual intervention is required on {nodes}",
     }
-    pub still_on_new_settings() {
+    pub(crate) still_on_new_settings() {
         v1: "with the new settings",
         v2: "still running with the new settings",
     }
-    pub irreversible(why) {
+    pub(crate) irreversible(why) {
         v1: "{why}; there is no way back from this release",
         v2: "{why}; cannot roll back because the release is irreversible",
     }
-    pub rollback_loses_writes(why, nodes) {
+    pub(crate) rollback_loses_writes(why, nodes) {
         v1: "{why}; going back would give up what clients wrote on {nodes} since the update",
         v2: "{why}; a rollback would discard the writes made on {nodes} since the update",
     }
 
     // Quorum loss.
-    pub rollback_notice(cause) {
+    pub(crate) rollback_notice(cause) {
         v1: "quorum was lost ({cause}); everything is taken back unless it is paused",
         v2: "quorum was lost ({cause}); all nodes will be rolled back unless the plan is paused",
     }
-    pub leader_stalled() {
+    pub(crate) leader_stalled() {
         v1: "its leader applied no entry",
         v2: "the leader applied no entry",
     }
-    pub databases_unavailable(nodes) {
+    pub(crate) databases_unavailable(nodes) {
         v1: "databases do not serve: {nodes}",
         v2: "databases unavailable: {nodes}",
     }
 
     // Why a node failed or was skipped.
-    pub binary_changed(digest) {
+    pub(crate) binary_changed(digest) {
         v1: "it was updated, and is on {digest} again",
         v2: "its binary changed to {digest} after the update",
     }
-    pub retry_superseded() {
+    pub(crate) retry_superseded() {
         v1: "the plan turned before it was tried again",
         v2: "the rollback started before the node was retried",
     }
-    pub host_unreachable() {
+    pub(crate) host_unreachable() {
         v1: "its host does not answer",
         v2: "its host is unreachable",
     }
-    pub unexpected_response(node, response) {
+    pub(crate) unexpected_response(node, response) {
         v1: "{node} answered {response} to another goal",
         v2: "{node} reported `{response}`, which does not match the requested action",
     }
-    pub update_unconfirmed() {
+    pub(crate) update_unconfirmed() {
         v1: "the database is not healthy on the plan's binary and version",
         v2: "the database is unhealthy or is not running the target binary and version",
     }
-    pub rollback_unconfirmed() {
+    pub(crate) rollback_unconfirmed() {
         v1: "the database is not healthy on its rollback target and that version",
         v2: "the database is unhealthy or is not running the previous binary and version",
     }
 
     // Why a slot was freed.
-    pub slot_freed_healthy() {
+    pub(crate) slot_freed_healthy() {
         v1: "the host answered and the database is healthy",
         v2: "the host responded and the database is healthy",
     }
-    pub slot_freed_untouched() {
+    pub(crate) slot_freed_untouched() {
         v1: "the host answered and never touched the database",
         v2: "the host responded and did not change the database",
     }
 
     // Why a state snapshot was aborted.
-    pub snapshot_aborted_by(actor) {
+    pub(crate) snapshot_aborted_by(actor) {
         v1: "{actor} gave it up",
         v2: "requested by {actor}",
     }
-    pub snapshot_epoch_changed() {
+    pub(crate) snapshot_epoch_changed() {
         v1: "members or administrators changed meanwhile",
         v2: "members or administrators changed while it was in progress",
     }
-    pub snapshot_cluster_busy() {
+    pub(crate) snapshot_cluster_busy() {
         v1: "the cluster was not quiet all the time",
         v2: "timed out waiting for the cluster to become idle",
     }
-    pub snapshot_digest_mismatch() {
+    pub(crate) snapshot_digest_mismatch() {
         v1: "the records are others than those for which it was proposed",
         v2: "the cluster state does not match the proposed digest",
     }
-    pub snapshot_no_majority(voters, needed, responded) {
+    pub(crate) snapshot_no_majority(voters, needed, responded) {
         v1: "of {voters} voting members {needed} had to hold the same records, and {responded} said anything",
         v2: "timed out waiting for {needed} of {voters} voters to report the same cluster state ({responded} responded)",
     }
-    pub backup_timed_out(node) {
+    pub(crate) backup_timed_out(node) {
         v1: "the database of {node} made no backup in time",
         v2: "timed out waiting for the database backup on {node}",
     }
-    pub backup_failed(node, why) {
+    pub(crate) backup_failed(node, why) {
         v1: "the database of {node} made no backup: {why}",
         v2: "the database backup on {node} failed: {why}",
     }
@@ -208,7 +208,7 @@ messages! {
 
 impl StoredText {
     /// Returns why a release is quarantined.
-    pub fn quarantine(self, quarantine: &Quarantine) -> String {
+    pub(crate) fn quarantine(self, quarantine: &Quarantine) -> String {
         let reason = &quarantine.reason;
         match &quarantine.cause {
             Cause::Failed { plan } => format!("it failed in plan {plan}: {reason}"),

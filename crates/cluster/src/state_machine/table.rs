@@ -141,7 +141,7 @@ impl<R: Row> Table<R> {
     }
 
     /// Removes the rows for which `keep` returns false.
-    pub fn retain(&mut self, keep: impl Fn(&R) -> bool) {
+    pub(crate) fn retain(&mut self, keep: impl Fn(&R) -> bool) {
         let removed = self.rows.iter().filter(|(_, row)| !keep(row));
         let removed: Vec<R::Key> = removed.map(|(key, _)| key.clone()).collect();
         for key in removed {

@@ -24,7 +24,7 @@ use super::state::{Reply, State};
 use crate::journal::fact::Fact;
 
 /// Returns a node's progress within a plan.
-pub fn progress<'a>(
+pub(crate) fn progress<'a>(
     state: &'a State,
     plan: PlanId,
     node: &NodeName,
@@ -208,7 +208,7 @@ pub(crate) fn begin_manual_rollback(
 
 /// Marks a node as `Failed`, or as `NeedsOperator` if it was being rolled back or belongs to a
 /// rollback plan.
-pub fn mark_failed(
+pub(crate) fn mark_failed(
     state: &mut State,
     context: &mut Context<'_>,
     plan: PlanId,
@@ -268,7 +268,7 @@ pub(crate) fn check_not_stale(
     Ok(())
 }
 
-pub fn stale_decision(detail: String) -> Refusal {
+pub(crate) fn stale_decision(detail: String) -> Refusal {
     Refusal::StaleDecision { detail }
 }
 
@@ -280,7 +280,7 @@ pub fn wrong_status(plan: PlanId, status: &plan::Status, event: &str) -> Refusal
     }
 }
 
-pub fn wrong_node_status(node: &NodeName, status: &Status, event: &str) -> Refusal {
+pub(crate) fn wrong_node_status(node: &NodeName, status: &Status, event: &str) -> Refusal {
     Refusal::WrongNodeStatus {
         node: node.clone(),
         status: status.name().to_owned(),

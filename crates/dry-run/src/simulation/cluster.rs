@@ -26,7 +26,7 @@ const TICK_MS: u64 = 1_000;
 
 impl Simulation {
     /// Commits a command as the leader.
-    pub fn submit(&mut self, command: Command) -> Result<Reply, Refusal> {
+    pub(crate) fn submit(&mut self, command: Command) -> Result<Reply, Refusal> {
         self.append(self.leader, command)
     }
 
@@ -57,7 +57,7 @@ impl Simulation {
 
     /// Runs one time step of the leader: appends a tick if it is due, handles host messages and
     /// commits the leader's decisions.
-    pub fn step_leader(&mut self) {
+    pub(crate) fn step_leader(&mut self) {
         if self.now_ms - self.ticked_ms >= TICK_MS {
             self.ticked_ms = self.now_ms;
             // Ignore a rejection. The plan's status shows any consequence.
@@ -94,7 +94,7 @@ impl Simulation {
     }
 
     /// Handles the queued reports and permit requests.
-    pub fn deliver(&mut self) {
+    pub(crate) fn deliver(&mut self) {
         if self.no_quorum_until_ms.is_some() {
             // Drop the messages. Hosts resend them.
             return self.messages.clear();

@@ -26,7 +26,7 @@ const WARM_UP_MS: u64 = 2_000;
 const UNHEALTHY_AFTER_MS: u64 = 12_000;
 
 /// One simulated host.
-pub struct Host {
+pub(crate) struct Host {
     pub member: MemberId,
     pub machine: Machine,
     pub model: HostModel,
@@ -45,7 +45,7 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(
+    pub(crate) fn new(
         name: NodeName,
         member: MemberId,
         running_digest: Digest,
@@ -68,7 +68,7 @@ impl Host {
         }
     }
 
-    pub const fn is_unreachable(&self, now_ms: u64) -> bool {
+    pub(crate) const fn is_unreachable(&self, now_ms: u64) -> bool {
         self.is_lost || now_ms < self.unreachable_until_ms
     }
 }
@@ -145,7 +145,7 @@ impl Simulation {
     }
 
     /// Passes one input to the host's state machine and performs the resulting actions.
-    pub fn send(&mut self, name: &NodeName, input: Input) {
+    pub(crate) fn send(&mut self, name: &NodeName, input: Input) {
         let now = Now {
             // A constant boot ID, because model hosts never reboot.
             boot: Digest::from_bytes([1; 32]),
@@ -182,7 +182,7 @@ impl Simulation {
     }
 
     /// Returns the database's state as its host would report it.
-    pub fn database(&self, host: &Host) -> Database {
+    pub(crate) fn database(&self, host: &Host) -> Database {
         let healthy = host
             .model
             .running

@@ -6,8 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use aegis_updates_host_os::storage::files::{self, run_blocking};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MutexExt as _, files, run_blocking};
 use aegis_updates_http_client::{
     TlsTrust, TrustSource, TrustedCertificates, is_invalid_certificate, root_cause,
 };
@@ -36,7 +35,7 @@ struct Source(CaFile, Server);
 
 impl CaFile {
     /// Fails if neither file is usable. Blocking.
-    pub fn open(path: PathBuf, copy: Option<PathBuf>) -> Result<Self, Error> {
+    pub(crate) fn open(path: PathBuf, copy: Option<PathBuf>) -> Result<Self, Error> {
         let stored = copy.as_deref().and_then(|copy| read(copy).ok());
         let mut pem = Reloaded::new(stored.map_or_else(|| read(&path), Ok)?);
         pem.follow(path.clone(), read);
@@ -45,7 +44,7 @@ impl CaFile {
         Ok(Self { path, copy, pem })
     }
 
-    pub fn trust(&self, server: Server, tls_name: Option<&str>) -> Result<TlsTrust, Error> {
+    pub(crate) fn trust(&self, server: Server, tls_name: Option<&str>) -> Result<TlsTrust, Error> {
         TrustedCertificates::from_source(Box::new(Source(self.clone(), server)), tls_name)
             .map(TlsTrust::Custom)
             .map_err(|error| Error::BadSetting {
@@ -55,7 +54,7 @@ impl CaFile {
     }
 
     /// Stores the content that last worked, unless the copy has it already.
-    pub async fn store(&self) -> Result<(), files::Error> {
+    pub(crate) async fn store(&self) -> Result<(), files::Error> {
         let Some(copy) = self.copy.clone() else {
             return Ok(());
         };
@@ -68,7 +67,7 @@ impl CaFile {
     }
 
     /// Describes the error for an operator, if this file is what made the request fail.
-    pub fn explain(&self, error: &Error) -> Option<String> {
+    pub(crate) fn explain(&self, error: &Error) -> Option<String> {
         let Error::NoResponse { source, .. } = error else {
             return None;
         };

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::files;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Reading;
 
@@ -35,7 +35,7 @@ pub const fn fence_source(database: IpAddr) -> IpAddr {
 }
 
 /// The only model that Aegis replicates.
-pub const REPLICATED_MODEL: &str = "sql";
+pub(crate) const REPLICATED_MODEL: &str = "sql";
 
 impl Adapter {
     /// Counts every model through the database's API. Also returns the result of `survey`.

@@ -12,7 +12,7 @@ const ENVELOPE: &str = "data";
 const READ_BYTES: usize = 64 << 10;
 
 /// Passes each element of the array in `field` to `add`, which may block.
-pub async fn fold<T: DeserializeOwned, S: Send + 'static>(
+pub(crate) async fn fold<T: DeserializeOwned, S: Send + 'static>(
     response: reqwest::Response,
     field: &'static str,
     state: S,
@@ -23,7 +23,7 @@ pub async fn fold<T: DeserializeOwned, S: Send + 'static>(
 }
 
 /// Like `fold`, for several fields with a state each. An empty name stands for the response itself.
-pub async fn fold_all<T: DeserializeOwned, S: Send + 'static>(
+pub(crate) async fn fold_all<T: DeserializeOwned, S: Send + 'static>(
     response: reqwest::Response,
     arrays: Vec<(String, S)>,
     add: impl Fn(&mut S, T) + Send + 'static,

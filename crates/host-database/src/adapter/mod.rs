@@ -8,12 +8,12 @@
 //! Adapters only send requests and interpret responses. The executor and the agent's state machine
 //! handle deadlines and retries, and decide what to do with a result.
 
-pub mod aegis;
+pub(crate) mod aegis;
 mod ca_file;
 mod data;
 mod error;
-pub mod http;
-mod inventory;
+pub(crate) mod http;
+pub(crate) mod inventory;
 mod json_stream;
 mod own_log;
 mod reloaded;
@@ -24,12 +24,13 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::fleet::view::Replication;
 use aegis_updates_model::forecast::DELEGATION;
 use aegis_updates_model::plans::version;
-pub use data::{FENCE_SOURCE, FENCE_SOURCE_V6, REPLICATED_MODEL, fence_source};
+pub(crate) use data::REPLICATED_MODEL;
+pub use data::{FENCE_SOURCE, FENCE_SOURCE_V6, fence_source};
 pub use error::Error;
 pub use http::Http;
 use serde::{Deserialize, Serialize};
 
-pub use self::request::client;
+pub(crate) use self::request::client;
 
 /// The result of one health check.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -20,7 +20,7 @@ pub(super) struct Reloaded<T> {
 }
 
 impl<T: Clone + PartialEq> Reloaded<T> {
-    pub fn new(value: T) -> Self {
+    pub(crate) fn new(value: T) -> Self {
         Self {
             file: None,
             latest: value.clone(),
@@ -28,12 +28,12 @@ impl<T: Clone + PartialEq> Reloaded<T> {
         }
     }
 
-    pub fn follow(&mut self, path: PathBuf, read: Read<T>) {
+    pub(crate) fn follow(&mut self, path: PathBuf, read: Read<T>) {
         self.file = Some((path, read));
     }
 
     /// Reads the file again, and returns whether it has a new valid value.
-    pub fn refresh(&mut self) -> bool {
+    pub(crate) fn refresh(&mut self) -> bool {
         match self.file.as_ref().map(|(path, read)| read(path)) {
             Some(Ok(value)) if value != self.latest => {
                 self.latest = value;
@@ -44,7 +44,7 @@ impl<T: Clone + PartialEq> Reloaded<T> {
     }
 
     /// Returns the values to try, in order. The caller confirms the one that works.
-    pub fn candidates(&mut self) -> Vec<T> {
+    pub(crate) fn candidates(&mut self) -> Vec<T> {
         self.refresh();
         let mut values = vec![self.latest.clone(), self.working.clone()];
         values.dedup();
@@ -52,7 +52,7 @@ impl<T: Clone + PartialEq> Reloaded<T> {
     }
 
     /// Names the file for an operator, with the reason if its content is ignored.
-    pub fn describe(&self) -> Option<String> {
+    pub(crate) fn describe(&self) -> Option<String> {
         let (path, read) = self.file.as_ref()?;
         Some(match read(path) {
             Ok(_) => path.display().to_string(),
@@ -60,15 +60,15 @@ impl<T: Clone + PartialEq> Reloaded<T> {
         })
     }
 
-    pub fn confirm(&mut self, value: T) {
+    pub(crate) fn confirm(&mut self, value: T) {
         self.working = value;
     }
 
-    pub const fn latest(&self) -> &T {
+    pub(crate) const fn latest(&self) -> &T {
         &self.latest
     }
 
-    pub const fn working(&self) -> &T {
+    pub(crate) const fn working(&self) -> &T {
         &self.working
     }
 }

@@ -17,14 +17,14 @@ use super::Error;
 const BODY_MAX: usize = 4 << 20;
 
 /// A response whose body has been read into memory.
-pub struct BufferedResponse {
+pub(crate) struct BufferedResponse {
     pub url: String,
     pub status: StatusCode,
     pub body: Vec<u8>,
 }
 
 impl BufferedResponse {
-    pub fn json(&self) -> Result<Value, Error> {
+    pub(crate) fn json(&self) -> Result<Value, Error> {
         serde_json::from_slice(&self.body).map_err(|error| Error::InvalidResponse {
             url: self.url.clone(),
             why: error.to_string(),
@@ -45,7 +45,7 @@ impl BufferedResponse {
     }
 }
 
-pub fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
+pub(crate) fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
     client_from(None, timeout, trust)
 }
 
@@ -75,7 +75,7 @@ pub(crate) fn builder(
 }
 
 /// Sends `request` and reads the whole response. `url` is used only in errors.
-pub async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse, Error> {
+pub(crate) async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse, Error> {
     read(request.send().await.map_err(no_response(url))?, url).await
 }
 
@@ -117,7 +117,7 @@ pub(crate) fn load_pem<T>(
         setting,
         why: format!("points to an unusable file, {}: {why}", path.display()),
     };
-    let pem = aegis_updates_host_os::storage::files::read_pem(path)
+    let pem = aegis_updates_host_os::files::read_pem(path)
         .map(String::into_bytes)
         .map_err(|error| invalid(error.to_string()))?;
     parse(&pem).map_err(|error| invalid(error.to_string()))

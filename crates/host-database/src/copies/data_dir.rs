@@ -12,10 +12,10 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, sym
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::copy::{copy_contents, copy_unpaced};
-use aegis_updates_host_os::storage::files::{Error, io_context};
-use aegis_updates_host_os::system::session::{Owner, as_user};
-use aegis_updates_host_os::system::{background, parallel};
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::{
+    Owner, as_user, background, copy_contents, copy_unpaced, try_map_parallel,
+};
 use rustix::fs::{Access, AtFlags, CWD, OFlags, SeekFrom, XattrFlags, seek};
 
 use super::own_files::OwnFiles;
@@ -28,7 +28,7 @@ const COPY_THREADS: usize = 4;
 pub(super) const DEPTH_MAX: usize = 32;
 
 /// The symbolic links that a copy followed: each link's path in the data directory, and its target.
-pub type Links = BTreeMap<PathBuf, PathBuf>;
+pub(crate) type Links = BTreeMap<PathBuf, PathBuf>;
 
 /// An open data directory. Paths given to its methods are relative to it.
 pub struct DataDir {
@@ -227,7 +227,7 @@ impl DataDir {
         let is_concurrent = !background::has_low_priority() && entry.components().count() < 2;
         let threads = if is_concurrent { COPY_THREADS } else { 1 };
         let entries = Vec::from_iter(self.list(entry)?);
-        let parts = parallel::try_map(&entries, threads, |entry| {
+        let parts = try_map_parallel(&entries, threads, |entry| {
             let mut part = Copied::default();
             let name = entry.file_name().unwrap_or_default();
             self.copy_entry(entry, &to.join(name), &mut part)

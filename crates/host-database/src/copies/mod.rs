@@ -8,12 +8,14 @@ mod data_dir;
 mod own_files;
 mod placement;
 mod restore;
-pub mod room;
+pub(crate) mod room;
 mod store;
 
 pub use self::data_dir::DataDir;
 pub use self::data_dir::{check_access, check_depth, data_entries, is_missing, open_nonblocking};
 pub use self::own_files::OwnFiles;
 pub use self::placement::store_paths;
-pub use self::restore::{Change, SavedFiles};
+pub use self::restore::Change;
+#[cfg(feature = "testing")]
+pub use self::restore::SavedFiles;
 pub use self::store::{EXPORT, SCRATCH, Store, StoreNote};

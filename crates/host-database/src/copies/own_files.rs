@@ -3,8 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::resolve;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{files, resolve_install_path};
 
 /// Paths relative to the data directory.
 #[derive(Debug, Clone, Default)]
@@ -13,9 +12,9 @@ pub struct OwnFiles(Vec<PathBuf>);
 impl OwnFiles {
     /// Selects those of `paths` that are in `data_dir`. Blocking.
     pub fn new<'a>(data_dir: &Path, paths: impl IntoIterator<Item = &'a Path>) -> Self {
-        let resolved_dir = resolve(data_dir);
+        let resolved_dir = resolve_install_path(data_dir);
         let relative = |path: &Path| {
-            let resolved = resolve(files::parent(path)).join(path.file_name()?);
+            let resolved = resolve_install_path(files::parent(path)).join(path.file_name()?);
             let relative = resolved.strip_prefix(&resolved_dir);
             Some(relative.or(path.strip_prefix(data_dir)).ok()?.to_owned())
         };

@@ -17,8 +17,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::resolve;
-use aegis_updates_host_os::storage::files::{self, Error, io_context};
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::{files, resolve_install_path};
 use aegis_updates_model::base::digest::Digest;
 use rustix::fs::{AtFlags, Mode, OFlags, StatxAttributes, StatxFlags};
 use rustix::io::Errno;
@@ -89,9 +89,9 @@ impl Identity {
 }
 
 impl Placement {
-    pub fn new(data_dir: &Path, handle: Option<&File>) -> Self {
+    pub(crate) fn new(data_dir: &Path, handle: Option<&File>) -> Self {
         Self {
-            data_dir: resolve(data_dir),
+            data_dir: resolve_install_path(data_dir),
             identity: handle.and_then(Identity::of),
         }
     }
@@ -106,9 +106,9 @@ impl Placement {
         format!("{name}-{}", digest.short())
     }
 
-    pub fn find(&self) -> Result<Found, Error> {
+    pub(crate) fn find(&self) -> Result<Found, Error> {
         let mut found = Found::default();
-        let system = resolve(Path::new(SYSTEM_PARENT));
+        let system = resolve_install_path(Path::new(SYSTEM_PARENT));
         let system = Some(&*system).filter(|it| !self.data_dir.starts_with(it));
         // The data directory is first, so that a store that is moving out of it is not missed.
         for parent in self.data_dir.ancestors().chain(system) {
@@ -172,7 +172,7 @@ impl Placement {
             let is_public = metadata.mode() & 0o1002 == 0o1002;
             (metadata.dev() == device && !is_public).then(|| (path.to_owned(), metadata, handle))
         };
-        let system = resolve(Path::new(SYSTEM_PARENT));
+        let system = resolve_install_path(Path::new(SYSTEM_PARENT));
         let system = open(&system).filter(|_| daemon_dir.starts_with(&system));
         let ancestors = self.data_dir.ancestors().skip(1).map_while(open);
         let mut parents = Vec::from_iter(ancestors.chain(system));
@@ -188,11 +188,11 @@ impl Placement {
 
     /// Makes sure that there is a store in the best place. The `existing` ones move out of the data
     /// directory if a rename can do that.
-    pub fn establish(&self, existing: &[Directory], daemon_dir: &Path) -> Result<(), Error> {
+    pub(crate) fn establish(&self, existing: &[Directory], daemon_dir: &Path) -> Result<(), Error> {
         let mut is_outside = existing.iter().any(|it| !it.is_inside);
         if let Some(identity) = &self.identity {
             let name = [PREFIX, &self.label(), &identity.inode, &identity.birth].join("@");
-            let parents = self.parents(identity.device, &resolve(daemon_dir));
+            let parents = self.parents(identity.device, &resolve_install_path(daemon_dir));
             for store in existing.iter().filter(|it| it.is_inside) {
                 let move_to = |it| files::rename_durably(&store.entry(), &unused(it, &name));
                 is_outside |= parents.iter().any(|it| move_to(it).is_ok());
@@ -208,12 +208,12 @@ impl Placement {
 }
 
 impl Directory {
-    pub fn is_format_2(&self) -> bool {
+    pub(crate) fn is_format_2(&self) -> bool {
         self.path.ends_with(FORMAT_2_NAME)
     }
 
     /// Returns a path for renaming or removing the store.
-    pub fn entry(&self) -> PathBuf {
+    pub(crate) fn entry(&self) -> PathBuf {
         path_of(&self.parent).join(self.path.file_name().unwrap_or_default())
     }
 }

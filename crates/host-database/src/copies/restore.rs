@@ -10,9 +10,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::copy::copy_contents;
-use aegis_updates_host_os::storage::files::{Error, errno_context, io_context};
-use aegis_updates_host_os::system::session::as_user;
+use aegis_updates_host_os::files::{Error, errno_context, io_context};
+use aegis_updates_host_os::{as_user, copy_contents};
 
 use super::data_dir::{
     DataDir, Links, check_depth, copy_attributes, data_entries, is_absent, open_directory,

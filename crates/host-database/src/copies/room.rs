@@ -6,7 +6,7 @@
 use std::fs::{File, TryLockError};
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::space::free_space;
+use aegis_updates_host_os::free_space;
 use aegis_updates_model::data::error::DataError;
 
 use super::{DataDir, Store};

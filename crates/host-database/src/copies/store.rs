@@ -17,9 +17,8 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::copy::copy_contents;
-use aegis_updates_host_os::storage::files::{self, Error, errno_context, io_context};
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::files::{Error, errno_context, io_context};
+use aegis_updates_host_os::{copy_contents, files, json_file};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
 use serde::{Deserialize, Serialize};

@@ -28,11 +28,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use aegis_updates_host_os::installation::install::{Install, resolve};
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{
+    Install, Launch, MutexExt as _, ProcessIdentity, proc, resolve_install_path,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::forecast::SaveRisk;
 use aegis_updates_model::settings::Edit;
@@ -134,10 +132,9 @@ impl ProcessManager for ExternalManager {
         };
         // Only the process shows which path a wrapper starts.
         if !self.install.is_shared(&program) && !self.install.is_own(&program) {
-            program =
-                aegis_updates_host_os::process::proc::started_path(self.cached_process()?.pid)?;
+            program = aegis_updates_host_os::proc::started_path(self.cached_process()?.pid)?;
         }
-        Some(match resolve(&program) == program {
+        Some(match resolve_install_path(&program) == program {
             true => Access::Covered,
             false => Access::CoveredBehindLink,
         })

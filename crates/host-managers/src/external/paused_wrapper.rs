@@ -8,9 +8,7 @@
 //! If the database outlasts the stop timeout, the pause lasts as long as the start lock: until the next
 //! stop or start.
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::{ProcessIdentity, proc, run_blocking};
 use rustix::process::Signal;
 
 use super::ExternalManager;

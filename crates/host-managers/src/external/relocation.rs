@@ -1,7 +1,7 @@
 //! Finds what the service lacks for a planned restart. `process::relocation` describes the move off a
 //! shared binary.
 
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::run_blocking;
 
 use super::ExternalManager;
 use crate::error::Error;
@@ -62,7 +62,7 @@ impl ExternalManager {
             Relocation::Pm2 { name, home } => {
                 let install = self.install.clone();
                 let is_saved = move || pm2::dump::has_left_shared(&home, &name, &install);
-                Ok(!files::run_blocking(is_saved).await)
+                Ok(!run_blocking(is_saved).await)
             }
         }
     }
@@ -72,7 +72,7 @@ impl ExternalManager {
             return None;
         };
         let app = pm2::App { name, home };
-        files::run_blocking(move || {
+        run_blocking(move || {
             pm2::dump::is_saved_as_stopped(&app).then_some(ServiceChange::SaveStart(app))
         })
         .await

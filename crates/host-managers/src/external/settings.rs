@@ -1,9 +1,7 @@
 //! Reads the settings of the next start, and restarts a database whose manager needs a restart in
 //! order to change them.
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Launch, ProcessIdentity, run_blocking};
 
 use super::ExternalManager;
 use crate::error::Error;
@@ -26,7 +24,7 @@ impl ExternalManager {
             return Vec::new();
         };
         let (inputs, path) = (status.launch_inputs.clone(), self.baseline_path.clone());
-        files::run_blocking(move || inputs.changed_since_start(process, &path)).await
+        run_blocking(move || inputs.changed_since_start(process, &path)).await
     }
 
     pub(super) fn has_edit(&self) -> bool {

@@ -1,6 +1,6 @@
 //! Waits for the manager to start the database. `process::start_attempt` decides when to ask it to.
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_os::ProcessIdentity;
 use tokio::time::{Instant, sleep};
 
 use super::{ExternalManager, POLL_INTERVAL, wrapper_watch};

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{ProcessIdentity, proc, run_blocking};
 use aegis_updates_node::host_machine::ManagerStatus;
 use tokio::time::Instant;
 
@@ -29,7 +27,7 @@ impl ExternalManager {
             return status;
         };
         let install = self.install.clone();
-        let serving = files::run_blocking(move || {
+        let serving = run_blocking(move || {
             let pid = serving_process(&install, port)?;
             Some((ProcessIdentity::from_pid(pid)?, detect_manager(pid)))
         });
@@ -92,7 +90,7 @@ impl ExternalManager {
             return Ok(None);
         };
         let install = self.install.clone();
-        let database_process = files::run_blocking(move || {
+        let database_process = run_blocking(move || {
             proc::find_in_process_tree(pid, &install.executable_paths())
                 .and_then(ProcessIdentity::from_pid)
         });
@@ -113,7 +111,7 @@ impl ExternalManager {
             self.cached_process(),
             self.backend.name(),
         );
-        files::run_blocking(move || {
+        run_blocking(move || {
             let running = process
                 .and_then(|it| proc::command_line(it.pid))
                 .unwrap_or_default();

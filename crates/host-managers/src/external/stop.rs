@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::subprocess;
-use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{ProcessIdentity, run_blocking, run_subprocess, start_lock};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -115,7 +113,7 @@ impl ExternalManager {
         let plan = choose_stop(self.stop_facts(&status, stays_down, earlier));
         if plan.locks_start {
             let install = self.install.clone();
-            let locked = files::run_blocking(move || start_lock::lock(&install)).await;
+            let locked = run_blocking(move || start_lock::lock(&install)).await;
             locked.map_err(Error::Io)?;
         }
         match plan.request {
@@ -221,7 +219,7 @@ impl ExternalManager {
         time_limit: Duration,
     ) -> Result<(), Error> {
         let StopMethod { command, node, .. } = &self.stop_method;
-        match subprocess::run(command, node, "", time_limit).await {
+        match run_subprocess(command, node, "", time_limit).await {
             // A client may report an error just because the database has exited.
             Err(error) if identity.is_running() => Err(Error::manager(
                 self.backend.name(),

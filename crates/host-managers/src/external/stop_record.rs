@@ -10,10 +10,7 @@ mod released_files;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::{files, json_file};
-use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::{ProcessIdentity, files, json_file, proc, run_blocking, since_boot_ms};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -67,7 +64,7 @@ impl StopRecord {
             Ok(request) => request.is_some_and(|it| it.process == process),
             Err(_) => {
                 let path = self.0.clone();
-                files::run_blocking(move || predates(&path, process) != Some(true)).await
+                run_blocking(move || predates(&path, process) != Some(true)).await
             }
         }
     }
@@ -86,24 +83,24 @@ impl StopRecord {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let request = Request {
             process,
-            deadline_ms: boot_clock::now_ms().saturating_add(timeout_ms),
+            deadline_ms: since_boot_ms().saturating_add(timeout_ms),
             unconfirmed,
         };
         let path = self.0.clone();
-        let written = files::run_blocking(move || json_file::write(&path, &request));
+        let written = run_blocking(move || json_file::write(&path, &request));
         written.await.map_err(Error::Io)
     }
 
     pub(super) async fn remove(&self) -> Result<(), Error> {
         let path = self.0.clone();
-        let removed = files::run_blocking(move || files::remove_durably(&path));
+        let removed = run_blocking(move || files::remove_durably(&path));
         removed.await.map_err(Error::Io)
     }
 
     /// An unreadable record has no deadline to wait for.
     pub(super) async fn remove_if_overdue(&self) -> Result<(), Error> {
         match self.try_read().await {
-            Ok(Some(request)) if request.deadline_ms > boot_clock::now_ms() => Ok(()),
+            Ok(Some(request)) if request.deadline_ms > since_boot_ms() => Ok(()),
             Ok(None) => Ok(()),
             Ok(Some(_)) | Err(_) => self.remove().await,
         }
@@ -115,14 +112,14 @@ impl StopRecord {
 
     async fn try_read(&self) -> Result<Option<Request>, files::Error> {
         let path = self.0.clone();
-        files::run_blocking(move || json_file::read(&path)).await
+        run_blocking(move || json_file::read(&path)).await
     }
 }
 
 /// Whether the file was last written before `process` started. Blocking.
 fn predates(path: &Path, process: ProcessIdentity) -> Option<bool> {
     let file_age = path.metadata().ok()?.modified().ok()?.elapsed().ok()?;
-    let process_age_ms = boot_clock::now_ms().checked_sub(proc::start_ms(process.pid)?)?;
+    let process_age_ms = since_boot_ms().checked_sub(proc::start_ms(process.pid)?)?;
     Some(file_age > Duration::from_millis(process_age_ms))
 }
 

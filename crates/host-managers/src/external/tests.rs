@@ -2,7 +2,7 @@
 
 use std::os::unix::process::ExitStatusExt as _;
 
-use aegis_updates_host_os::process::own_process::passed_in_own_process;
+use aegis_updates_host_os::testing::passed_in_own_process;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 

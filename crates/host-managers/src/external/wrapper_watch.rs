@@ -6,9 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{ProcessIdentity, proc, run_blocking};
 use tokio::time::{Instant, sleep};
 
 /// Loading a binary alone takes about this long.
@@ -23,7 +21,7 @@ pub(super) async fn watch(
     let (end, mut seen) = (Instant::now() + time, Vec::new());
     while Instant::now() < end {
         let programs = programs.clone();
-        let sample = files::run_blocking(move || {
+        let sample = run_blocking(move || {
             let mut descendants = proc::descendants(wrapper).into_iter();
             let database = descendants.find(|it| proc::is_executing(*it, &programs));
             database.and_then(ProcessIdentity::from_pid)

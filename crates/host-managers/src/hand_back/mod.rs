@@ -8,14 +8,12 @@ mod version_check;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::installation::{private_link, start_lock};
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::digests::DigestCache;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{
+    DigestCache, Install, create_private_link, files, has_private_link, proc, shell_quote,
+    start_lock,
+};
 
-pub use self::version_check::VersionCheck;
+pub(crate) use self::version_check::VersionCheck;
 use crate::service::change::ChangeError;
 use crate::service::detect::{DetectedManager, detect_manager};
 use crate::service::pm2::ecosystem::EcosystemFile;
@@ -97,10 +95,10 @@ pub async fn run(
             // The file's path can lead through a link that the operator moves to each release.
             let declared = command.script().filter(|it| install.is_shared(it));
             let target = declared.unwrap_or(shared).to_owned();
-            if can_use_shared && !private_link::exists(install) {
-                private_link::create(&own, &target)?;
+            if can_use_shared && !has_private_link(install) {
+                create_private_link(&own, &target)?;
             }
-            if private_link::exists(install) {
+            if has_private_link(install) {
                 let has_long_timeout = loaded.is_some_and(|it| it.has_overwritten_timeout());
                 steps.extend(has_long_timeout.then_some(Step::ResetKillTimeout(command)));
                 steps.push(Step::KeepLink);
@@ -136,7 +134,7 @@ fn processes_of(service: &Relocation, install: &Install) -> Vec<u32> {
         ),
     };
     // Behind a link, the node's own path is the shared one.
-    let may_be_other = |pid: u32| private_link::exists(install) || proc::runs_shared(pid, install);
+    let may_be_other = |pid: u32| has_private_link(install) || proc::runs_shared(pid, install);
     let is_of_node = |pid: u32| !may_be_other(pid) || belongs_to_service(pid);
     let paths = install.executable_paths();
     let pids = proc::processes().into_iter().flatten();

@@ -9,8 +9,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{files, shell_quote};
 
 /// Root runs the script, so it is not stored beside a binary, whose directory another user may own.
 pub(super) const SCRIPT_PATH: &str = "/opt/aegis-updates/check-version.sh";

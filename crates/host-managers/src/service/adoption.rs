@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::Launch;
 
 use super::detect::DetectedManager;
 use super::pm2::{self, App};

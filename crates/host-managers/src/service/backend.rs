@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::{Install, Launch, ProcessIdentity};
 use aegis_updates_model::settings::Edit;
 use futures_util::future::BoxFuture;
 
@@ -201,7 +199,7 @@ pub struct ServiceStatus {
 
 impl ServiceStatus {
     /// Returns the status of an automatically restarted service of which only `state` is known.
-    pub fn new(state: ServiceState) -> Self {
+    pub(crate) fn new(state: ServiceState) -> Self {
         Self {
             pid: None,
             program: None,

@@ -3,8 +3,7 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Install, files};
 use aegis_updates_model::settings::Edit;
 use serde::{Deserialize, Serialize};
 

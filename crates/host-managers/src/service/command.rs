@@ -4,9 +4,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Install, proc, run_blocking};
 use futures_util::future::BoxFuture;
 
 use super::backend::{ServiceBackend, ServiceState, ServiceStatus};
@@ -50,7 +48,7 @@ impl ServiceBackend for CommandBackend {
     ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
         Box::pin(async move {
             let (install, port) = (install.clone(), self.port);
-            let pid = files::run_blocking(move || proc::find_database(&install, port)).await;
+            let pid = run_blocking(move || proc::find_database(&install, port)).await;
             let status = run_unchecked(&self.name(), Self::build_command(&self.status)).await?;
             let state = match status.status.code() {
                 Some(0) if pid.is_some() => ServiceState::Up,

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::shell_quote;
 
 use super::detect::DetectedManager;
 use super::pm2::ecosystem::EcosystemFile;

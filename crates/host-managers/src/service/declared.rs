@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::Launch;
 use aegis_updates_model::settings::Edit;
 
 use super::pm2::StoredApp;

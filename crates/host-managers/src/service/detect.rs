@@ -4,9 +4,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::system::users;
+use aegis_updates_host_os::{Install, proc, user_of_process};
 
 use super::pm2;
 use super::systemd::{started_process, unit_of};
@@ -129,7 +127,7 @@ fn identify_pm2(pid: u32, daemon: u32, title: &[String]) -> DetectedManager {
         .and_then(|(_, home)| home.split(')').next());
     let variables = proc::environment(pid).unwrap_or_default();
     let home = variables.get("PM2_HOME").map(String::as_str);
-    let user = users::of_process(daemon).map(|owner| owner.user);
+    let user = user_of_process(daemon).map(|owner| owner.user);
     let is_plausible = |home: &&str| {
         let pid_file = Path::new(home).join("pm2.pid").symlink_metadata();
         !pid_file.is_ok_and(|file| Some(file.uid()) != user)

@@ -3,8 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{Launch, shell_quote};
 
 use super::detect::DetectedManager;
 use super::pm2::pm2_shell_command;

@@ -1,7 +1,7 @@
 //! Finds the systemd units whose stop ends the database's process under any manager, and the jobs that
 //! are queued for them.
 
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::proc;
 
 use super::systemd::{SECRETS_UNIT_PREFIX, systemctl};
 use crate::commands::run;

@@ -10,9 +10,7 @@
 use std::path::{Path, PathBuf};
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::installation::install::{Install, resolve};
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::{Install, proc, resolve_install_path, start_lock};
 use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
@@ -40,7 +38,11 @@ impl Relocation {
     }
 
     /// Fails unless the service could execute the install path. Changes nothing.
-    pub async fn check(&self, install: &Install, probe: &[String]) -> Result<(), ChangeError> {
+    pub(crate) async fn check(
+        &self,
+        install: &Install,
+        probe: &[String],
+    ) -> Result<(), ChangeError> {
         match self {
             // An earlier check allowed the update that took the lock.
             _ if start_lock::is_locked(install) => Ok(()),
@@ -50,7 +52,11 @@ impl Relocation {
     }
 
     /// Changes the saved configuration durably, without a restart. Safe to repeat.
-    pub async fn apply(&self, install: &Install, probe: &[String]) -> Result<(), ChangeError> {
+    pub(crate) async fn apply(
+        &self,
+        install: &Install,
+        probe: &[String],
+    ) -> Result<(), ChangeError> {
         self.check(install, probe).await?;
         fail_point("move.copied");
         match self {
@@ -76,7 +82,7 @@ pub fn check_movable(pid: u32) -> anyhow::Result<()> {
         }
     };
     match program.as_deref() {
-        Some(program) if proc::is_executing(pid, &[resolve(program)]) => Ok(()),
+        Some(program) if proc::is_executing(pid, &[resolve_install_path(program)]) => Ok(()),
         program => bail!(describe_unmovable(program)),
     }
 }

@@ -1,6 +1,6 @@
 //! Describes where the database is installed, which cluster manages it and whether it may start.
 
-pub mod install;
+pub(crate) mod install;
 pub mod marker;
-pub mod private_link;
-pub mod start_lock;
+pub(crate) mod private_link;
+pub(crate) mod start_lock;

@@ -1,12 +1,12 @@
 //! Inspects processes and their sockets, and runs commands.
 
-pub mod identity;
-pub mod idle;
-pub mod launch;
-pub mod lock;
+pub(crate) mod identity;
+pub(crate) mod idle;
+pub(crate) mod launch;
+pub(crate) mod lock;
 #[cfg(any(test, feature = "testing"))]
-pub mod own_process;
-pub mod proc;
+pub(crate) mod own_process;
+pub(crate) mod proc;
 mod socket_table;
-pub mod subprocess;
-pub mod tcp;
+pub(crate) mod subprocess;
+pub(crate) mod tcp;

@@ -1,7 +1,7 @@
 //! File system helpers: atomic and durable writes, errors that name the operation and the path, and
 //! a way to run blocking work from async code. They resolve paths through `guarded`.
 
-pub use crate::system::blocking::run_blocking;
+pub(crate) use crate::system::blocking::run_blocking;
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};

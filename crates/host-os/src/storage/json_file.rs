@@ -18,7 +18,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
 }
 
 /// Parses the contents of the file at `path`.
-pub fn parse<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, Error> {
+pub(crate) fn parse<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, Error> {
     check_format(path, bytes)?;
     serde_json::from_slice(bytes)
         .map_err(|error| io_context("parse", path)(io::Error::other(error)))

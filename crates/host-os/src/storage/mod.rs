@@ -1,13 +1,13 @@
 //! Reads and writes the daemon's files so that they survive a crash.
 
-pub mod copy;
-pub mod digests;
-pub mod files;
-pub mod guarded;
-pub mod job_file;
-pub mod json_file;
-pub mod mirrored;
+pub(crate) mod copy;
+pub(crate) mod digests;
+pub(crate) mod files;
+pub(crate) mod guarded;
+pub(crate) mod job_file;
+pub(crate) mod json_file;
+pub(crate) mod mirrored;
 #[cfg(feature = "testing")]
-pub mod released_files;
-pub mod space;
-pub mod text;
+pub(crate) mod released_files;
+pub(crate) mod space;
+pub(crate) mod text;

@@ -1,15 +1,15 @@
 //! Operating system facilities: addresses, thread priorities, clocks, mutexes, sessions and users.
 
-pub mod address;
-pub mod background;
-pub mod blocking;
-pub mod boot_clock;
-pub mod mutex;
-pub mod output;
-pub mod parallel;
-pub mod session;
-pub mod shell;
-pub mod spans;
-pub mod tools;
-pub mod users;
-pub mod wall_clock;
+pub(crate) mod address;
+pub(crate) mod background;
+pub(crate) mod blocking;
+pub(crate) mod boot_clock;
+pub(crate) mod mutex;
+pub(crate) mod output;
+pub(crate) mod parallel;
+pub(crate) mod session;
+pub(crate) mod shell;
+pub(crate) mod spans;
+pub(crate) mod tools;
+pub(crate) mod users;
+pub(crate) mod wall_clock;

@@ -4,8 +4,8 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::files::errno_context;
-use aegis_updates_host_os::storage::space::{DiskSpace, free_space};
+use aegis_updates_host_os::files::errno_context;
+use aegis_updates_host_os::{DiskSpace, free_space};
 use rustix::fs::Access;
 
 use super::Error;

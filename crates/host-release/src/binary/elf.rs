@@ -12,11 +12,11 @@ use super::error::staging_error;
 
 /// The `e_machine` value of the architecture that this daemon was built for.
 #[cfg(target_arch = "x86_64")]
-pub const MACHINE: u16 = 62;
+pub(crate) const MACHINE: u16 = 62;
 #[cfg(target_arch = "aarch64")]
-pub const MACHINE: u16 = 183;
+pub(crate) const MACHINE: u16 = 183;
 #[cfg(target_arch = "riscv64")]
-pub const MACHINE: u16 = 243;
+pub(crate) const MACHINE: u16 = 243;
 
 const HEADER_LENGTH: u64 = 64;
 const PROGRAM_HEADER_LENGTH: u64 = 56;
@@ -38,7 +38,7 @@ pub(crate) fn is_for_this_machine(start: &[u8]) -> bool {
 
 /// Validates the ELF header, and checks that every segment and section is within the file. `path`
 /// is used only in errors.
-pub fn check(file: &File, path: &Path) -> Result<(), Error> {
+pub(crate) fn check(file: &File, path: &Path) -> Result<(), Error> {
     Reader { file, path }.check()
 }
 

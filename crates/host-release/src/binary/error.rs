@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::files;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::plans::origins::NotAllowed;

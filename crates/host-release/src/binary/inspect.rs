@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::storage::space::free_space;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MutexExt as _, free_space, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use tokio::time::timeout;
 

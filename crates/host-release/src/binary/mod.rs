@@ -16,18 +16,18 @@
 //! Apart from the short test run of a new binary, this module starts and stops no processes. That
 //! is the job of `aegis_updates_host_managers`.
 
-pub mod archive;
-pub mod disk_space;
+pub(crate) mod archive;
+pub(crate) mod disk_space;
 pub(crate) mod elf;
 mod error;
-pub mod fetch;
-pub mod inspect;
-pub mod install;
+pub(crate) mod fetch;
+pub(crate) mod inspect;
+pub(crate) mod install;
 mod plain_file;
-pub mod probe;
-pub mod prune;
-pub mod stage;
-pub mod verify;
+pub(crate) mod probe;
+pub(crate) mod prune;
+pub(crate) mod stage;
+pub(crate) mod verify;
 
 pub use error::{ArchiveFault, Error};
 pub use stage::stage_binary;

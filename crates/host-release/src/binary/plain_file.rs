@@ -7,9 +7,8 @@ use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use aegis_updates_host_os::storage::digests::{FileIdentity, digest_of};
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{FileIdentity, digest_of, guarded};
 use aegis_updates_model::base::digest::Digest;
 use rustix::fs::OFlags;
 

@@ -11,11 +11,11 @@ use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::storage::{files, guarded};
-use aegis_updates_host_os::system::session;
-use aegis_updates_host_os::system::session::{Owner, ResourceLimits};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{
+    ExecutorLock, Owner, ResourceLimits, guarded, kill_group, run_blocking, set_new_session,
+    spawn_session,
+};
 use tokio::process::Command;
 
 use super::Error;
@@ -73,7 +73,7 @@ impl Probe {
         };
         let staging_error =
             |operation| move |error| Error::Staging(io_context(operation, binary)(error));
-        let output = files::run_blocking(tempfile::tempfile).await;
+        let output = run_blocking(tempfile::tempfile).await;
         let output = output.map_err(staging_error("create an output file for"))?;
         // Another user cannot enter the daemon's directories, but can run an open file.
         let opened = guarded::open(binary).map_err(staging_error("open"))?;
@@ -85,7 +85,7 @@ impl Probe {
             .command(&program, &output, lock)
             .map_err(staging_error("prepare"))?;
         command.arg0(binary);
-        let mut child = match session::spawn(&mut command).await {
+        let mut child = match spawn_session(&mut command).await {
             Ok(child) => child,
             Err(error) => return Err(probe_error(format!("failed to start: {error}"), &output)),
         };
@@ -94,7 +94,7 @@ impl Probe {
         record_process_group(lock, group_id).await?;
         let wait_result = tokio::time::timeout(self.timeout, child.wait()).await;
         if let Some(group_id) = group_id {
-            session::kill_group(group_id).map_err(staging_error("stop the test run of"))?;
+            kill_group(group_id).map_err(staging_error("stop the test run of"))?;
         }
         record_process_group(lock, None).await?;
         match wait_result {
@@ -136,7 +136,7 @@ impl Probe {
             .stdout(output.try_clone()?)
             .stderr(output.try_clone()?)
             .kill_on_drop(true);
-        session::set_new_session(&mut command, self.limits, self.owner.as_ref());
+        set_new_session(&mut command, self.limits, self.owner.as_ref());
         Ok(command)
     }
 }

@@ -6,8 +6,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::files;
+use aegis_updates_host_os::files::io_context;
 use aegis_updates_model::base::digest::Digest;
 
 use super::Error;

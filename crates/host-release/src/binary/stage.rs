@@ -6,9 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::storage::digests::digest_of;
-use aegis_updates_host_os::storage::guarded;
-use aegis_updates_host_os::system::background;
+use aegis_updates_host_os::{background, digest_of, guarded};
 use aegis_updates_model::base::digest::Digest;
 use rustix::fs::OFlags;
 

@@ -2,8 +2,7 @@
 
 use std::path::Path;
 
-use aegis_updates_host_os::storage::digests::digest_of;
-use aegis_updates_host_os::storage::{files, guarded};
+use aegis_updates_host_os::{digest_of, guarded, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 
 use super::Error;
@@ -18,7 +17,7 @@ use super::error::staging_error;
 /// Returns an error if the file cannot be read or its digest differs from `expected`.
 pub async fn verify_sha256(path: &Path, expected: &Digest) -> Result<(), Error> {
     let (path, expected) = (path.to_owned(), *expected);
-    files::run_blocking(move || verify(&path, &expected)).await
+    run_blocking(move || verify(&path, &expected)).await
 }
 
 pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
@@ -35,7 +34,7 @@ pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
 mod tests {
     use std::fs;
 
-    use aegis_updates_host_os::storage::digests::CHUNK_SIZE;
+    use aegis_updates_host_os::testing::CHUNK_SIZE;
 
     use super::*;
 

@@ -79,7 +79,8 @@ impl LocalRepository {
     }
 
     /// Returns the path of the root to pin: the `N.root.json` with the highest version.
-    pub fn root_path(&self) -> anyhow::Result<PathBuf> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn root_path(&self) -> anyhow::Result<PathBuf> {
         let metadata = self.metadata_dir();
         let entries = fs::read_dir(&metadata)
             .with_context(|| format!("invalid repository {}", self.directory.display()))?;
@@ -98,7 +99,8 @@ impl LocalRepository {
 
     /// Returns the metadata files that a client needs to get from any root to the newest releases,
     /// by name.
-    pub fn newest_metadata(&self) -> anyhow::Result<BTreeMap<String, String>> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn newest_metadata(&self) -> anyhow::Result<BTreeMap<String, String>> {
         let directory = self.metadata_dir();
         let location = || directory.display().to_string();
         let mut names = Vec::new();
@@ -229,7 +231,7 @@ impl LocalRepository {
             let path = self
                 .directory
                 .join(format!("targets/{digest}.{}", name.resolved()));
-            aegis_updates_host_os::storage::files::remove_durably(&path)?;
+            aegis_updates_host_os::files::remove_durably(&path)?;
         }
         Ok(())
     }

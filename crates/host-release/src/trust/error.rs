@@ -1,7 +1,7 @@
 //! Errors from verifying a signed release repository or a release, with their stable codes. Scripts
 //! match on the codes, so some differ from the names of their variants.
 
-use aegis_updates_host_os::storage::files as disk;
+use aegis_updates_host_os::files;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::releases::builders::AttestationError;
 use semver::Version;
@@ -12,7 +12,7 @@ use tough::schema::RoleType;
 pub enum Error {
     /// An I/O error in the host's trust store.
     #[error(transparent)]
-    Io(disk::Error),
+    Io(files::Error),
     #[error(
         "this host requires signed releases, but the cluster no longer trusts any repository; run \
          `aegis-updates release trust ROOT --at URL`"

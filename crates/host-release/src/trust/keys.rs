@@ -4,8 +4,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::digests::digest_of;
-use aegis_updates_host_os::storage::files::write_durably;
+use aegis_updates_host_os::digest_of;
+use aegis_updates_host_os::files::write_durably;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::releases::builders::Build;
 use aegis_updates_model::releases::certificate::{Certificate, pre_auth_encoding};
@@ -31,7 +31,7 @@ impl KeySource for KeyFile {
         &self,
     ) -> Result<Box<dyn Sign>, Box<dyn std::error::Error + Send + Sync + 'static>> {
         let path = self.0.display();
-        let key = aegis_updates_host_os::storage::files::read_pem(&self.0)
+        let key = aegis_updates_host_os::files::read_pem(&self.0)
             .map_err(pem::Error::Io)
             .and_then(|text| PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes()));
         let key =

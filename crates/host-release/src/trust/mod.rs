@@ -10,14 +10,14 @@
 //! and editing, publishing and packing a repository.
 
 mod converted;
-pub mod editor;
+pub(crate) mod editor;
 mod error;
-pub mod keys;
-pub mod offline;
-pub mod publish;
+pub(crate) mod keys;
+pub(crate) mod offline;
+pub(crate) mod publish;
 mod root;
-pub mod transport;
-pub mod verify;
+pub(crate) mod transport;
+pub(crate) mod verify;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -38,11 +38,8 @@ use tempfile::TempDir;
 
 use self::transport::MetadataSource;
 pub use self::verify::{SignedRelease, VerifiedRepository};
-use aegis_updates_host_os::storage::files as disk;
-use aegis_updates_host_os::storage::files::{
-    io_context, read_if_present, run_blocking, write_durably,
-};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::files::{io_context, read_if_present, write_durably};
+use aegis_updates_host_os::{MutexExt as _, files, run_blocking};
 
 use crate::binary::FetchConfig;
 
@@ -108,7 +105,7 @@ impl Keyring {
 
     /// Records the digest of the root that a joining host must start with. Call it before the host
     /// reads the log.
-    pub fn set_expected_root(directory: &Path, root: &Digest) -> Result<(), disk::Error> {
+    pub fn set_expected_root(directory: &Path, root: &Digest) -> Result<(), files::Error> {
         fs::create_dir_all(directory).map_err(io_context("create the directory", directory))?;
         write_durably(
             &directory.join(EXPECTED_ROOT),
@@ -225,7 +222,8 @@ impl Keyring {
 
     /// Returns the builders whose certificates this host requires, or `None` if none are
     /// configured.
-    pub fn builders(&self) -> Result<Option<Builders>, Error> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn builders(&self) -> Result<Option<Builders>, Error> {
         // The keys form a set, so the same key in two files counts as one builder.
         let keys = public_keys(&self.builders, Error::Builders)?;
         let Some(key_count) = NonZeroUsize::new(keys.len()) else {
@@ -291,7 +289,7 @@ impl Keyring {
 /// Reads the digests from a file in `sha256sum` format. Lines that do not start with a digest are
 /// ignored.
 fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
-    let text = aegis_updates_host_os::storage::files::read_text(list);
+    let text = aegis_updates_host_os::files::read_text(list);
     let text = text.map_err(|error| {
         Error::Unreadable(format!("origins.rebuilt: {}: {error}", list.display()))
     })?;
@@ -306,7 +304,7 @@ fn public_keys(
     invalid: fn(String) -> Error,
 ) -> Result<BTreeSet<Vec<u8>>, Error> {
     let key = |path: &PathBuf| {
-        let key = aegis_updates_host_os::storage::files::read_pem(path)
+        let key = aegis_updates_host_os::files::read_pem(path)
             .map_err(pem::Error::Io)
             .and_then(|text| SubjectPublicKeyInfoDer::from_pem_slice(text.as_bytes()));
         let key = key.map_err(|error| invalid(format!("{}: {error}", path.display())))?;

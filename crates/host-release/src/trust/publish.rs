@@ -8,7 +8,7 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::files::{entries, parent};
+use aegis_updates_host_os::files::{entries, parent};
 use aegis_updates_model::base::digest::Digest;
 use anyhow::{Context as _, bail};
 use tempfile::NamedTempFile;

@@ -8,7 +8,7 @@ use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use futures_util::stream::once;
 use tough::{Bytes, Transport, TransportError, TransportErrorKind, TransportStream, async_trait};
 use url::Url;
@@ -47,7 +47,7 @@ impl MetadataSource {
     }
 
     /// Returns all in-memory files, or all files that have been downloaded, by name.
-    pub fn loaded_files(&self) -> BTreeMap<String, String> {
+    pub(crate) fn loaded_files(&self) -> BTreeMap<String, String> {
         match self {
             Self::InMemory(files) => (**files).clone(),
             Self::Fetched {

@@ -12,7 +12,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use aegis_updates_host_os::storage::files as disk;
+use aegis_updates_host_os::{files, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::with_archive_digest;
 use aegis_updates_model::plans::spec::Release;
@@ -76,7 +76,7 @@ pub struct SignedRelease {
 /// `directory` stores previously accepted metadata, so that older versions are rejected. Each
 /// release is also checked against the host's attestation policy, and the result is stored in its
 /// entry.
-pub async fn read(
+pub(crate) async fn read(
     root: &[u8],
     repository: &Repository,
     files: MetadataSource,
@@ -96,7 +96,7 @@ pub async fn read(
     };
     let (metadata_url, targets_url) = (subdirectory_url("metadata")?, subdirectory_url("targets")?);
     let datastore = directory.to_owned();
-    let prepare_datastore = disk::run_blocking(move || prepare_datastore(&datastore));
+    let prepare_datastore = run_blocking(move || prepare_datastore(&datastore));
     prepare_datastore.await.map_err(Error::Io)?;
     let initial_root_bytes = root;
     let initial_root: Signed<Root> =
@@ -273,10 +273,10 @@ fn describe_error(error: &tough::error::Error) -> String {
 }
 
 /// Creates the datastore directory for `tough` and removes its record of the last run.
-fn prepare_datastore(directory: &Path) -> Result<(), disk::Error> {
+fn prepare_datastore(directory: &Path) -> Result<(), files::Error> {
     std::fs::create_dir_all(directory)
-        .map_err(disk::io_context("create the directory", directory))?;
-    disk::remove_durably(&directory.join(LAST_RUN))
+        .map_err(files::io_context("create the directory", directory))?;
+    files::remove_durably(&directory.join(LAST_RUN))
 }
 
 /// Returns the text of the final root if it is newer than the initial one. Only newer roots were
@@ -465,7 +465,7 @@ impl SignedRelease {
 
     /// Checks that a new plan may use this release: it may run and is not superseded. A plan that
     /// has already started continues even if its release is superseded.
-    pub fn check_can_start(&self) -> Result<(), Error> {
+    pub(crate) fn check_can_start(&self) -> Result<(), Error> {
         self.check_can_run()?;
         match &self.manifest.superseded_by {
             None => Ok(()),

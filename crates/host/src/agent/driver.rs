@@ -19,9 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_host_managers::INSPECTION_MAX;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::boot_clock::BootClock;
-use aegis_updates_host_os::system::{boot_clock, spans};
+use aegis_updates_host_os::{BootClock, files, since_boot_ms, step_span};
 use aegis_updates_model::fleet::intent::{Permit, PermitKind};
 use aegis_updates_model::fleet::observation::{Observation, Report};
 use aegis_updates_model::statements::Verdict;
@@ -167,7 +165,7 @@ impl Driver {
     /// Then starts any probe, sample or drain renewal that is due.
     async fn poll(&mut self, background: &mut Background) -> Result<(), files::Error> {
         let contact_age_ms = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
-        let at_ms = boot_clock::now_ms().saturating_sub(contact_age_ms);
+        let at_ms = since_boot_ms().saturating_sub(contact_age_ms);
         // This precedes the state, whose permit may begin the drain.
         if self.is_updating() {
             let (mut waits, needless) = (self.link.optional_waits(), self.effects.needless_waits());
@@ -207,7 +205,7 @@ impl Driver {
         } else {
             background.probed_at.map(|at| at + self.probe_interval())
         };
-        let now_ms = boot_clock::now_ms();
+        let now_ms = since_boot_ms();
         let machine_deadline = self.host.next_wakeup_ms(now_ms);
         let machine_deadline =
             machine_deadline.map(|due| Instant::now() + Duration::from_millis(due - now_ms));
@@ -466,7 +464,7 @@ impl Driver {
             plan = plan.map(display),
             node = self.link.node().map(display)
         );
-        let effect = spans::step(name, async move {
+        let effect = step_span(name, async move {
             let run = effects.run(&act, &cancellation);
             if act.is_interruptible() {
                 cancellation.run_until_cancelled(run).await

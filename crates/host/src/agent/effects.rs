@@ -3,9 +3,9 @@
 //! `Executor` is the only production implementation. In-process tests implement it with simulated
 //! databases. The host state machine decides which effect runs and when.
 
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_managers as managers;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_database::AdapterError;
+use aegis_updates_host_managers::ManagerError;
+use aegis_updates_host_os::files;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::fleet::view::Sample;
@@ -55,12 +55,12 @@ pub trait HostEffects: Send + Sync + 'static {
     }
 
     /// Repeats the drain request, because some databases undo a drain automatically.
-    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>>;
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>>;
 
     /// Restarts the process manager if it has died, and returns a description of the repair, or
     /// `None` if none was needed. Called every second, so `Executor` also runs its periodic
     /// housekeeping here. The default does nothing.
-    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, managers::Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async { Ok(None) })
     }
 

@@ -6,9 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::mirrored::MirroredFile;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MirroredFile, MutexExt as _, files};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_node::host_machine::Ledger;

@@ -1,6 +1,6 @@
 //! The agent's main loop, its ledger file, and its interface to local I/O.
 
-pub mod driver;
-pub mod effects;
-pub mod ledger_file;
+pub(crate) mod driver;
+pub(crate) mod effects;
+pub(crate) mod ledger_file;
 mod monitors;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::since_boot_ms;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_node::data::replication::PAUSE_MAX_MS;
 use aegis_updates_node::host_machine::{DataOutcome, Input};
@@ -72,9 +72,9 @@ async fn monitor_commands(effects: Arc<dyn HostEffects>) {
 /// Notices that the host did not run. It waits for nothing else, so a slow step is no pause.
 async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
-        let due_ms = boot_clock::now_ms() + MANAGER_CHECK_INTERVAL.as_millis() as u64;
+        let due_ms = since_boot_ms() + MANAGER_CHECK_INTERVAL.as_millis() as u64;
         sleep(MANAGER_CHECK_INTERVAL).await;
-        if boot_clock::now_ms() > due_ms + PAUSE_MAX_MS
+        if since_boot_ms() > due_ms + PAUSE_MAX_MS
             && let Err(why) = protector.standby.note_pause().await
         {
             tracing::warn!(%why, "cannot record that the host did not run");

@@ -26,14 +26,14 @@ const NAMED_MAX: usize = 64;
 /// The balancers that have polled recently. They are stored for the next daemon, because a slow one
 /// may not poll within its `DISCOVERY_TIME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KnownBalancers {
+pub(crate) struct KnownBalancers {
     named: BTreeSet<(IpAddr, String)>,
     has_unnamed: bool,
 }
 
 /// The recent polls. Times are on the boot-time clock.
 #[derive(Debug)]
-pub struct Balancers {
+pub(crate) struct Balancers {
     started_ms: u64,
     /// The last poll of each named balancer.
     named: BTreeMap<(IpAddr, String), Acknowledgement>,
@@ -54,7 +54,7 @@ pub struct Balancers {
 }
 
 impl Balancers {
-    pub const fn new(now_ms: u64) -> Self {
+    pub(crate) const fn new(now_ms: u64) -> Self {
         Self {
             started_ms: now_ms,
             named: BTreeMap::new(),
@@ -69,7 +69,7 @@ impl Balancers {
     }
 
     /// Awaits the previous daemon's balancers as if each had polled when this daemon started.
-    pub fn resume(&mut self, known: KnownBalancers) {
+    pub(crate) fn resume(&mut self, known: KnownBalancers) {
         self.expected = known.named;
         self.polled_ms = Some(self.started_ms);
         if known.has_unnamed {
@@ -77,7 +77,7 @@ impl Balancers {
         }
     }
 
-    pub fn known(&self, now_ms: u64) -> KnownBalancers {
+    pub(crate) fn known(&self, now_ms: u64) -> KnownBalancers {
         let recent = self
             .named
             .iter()
@@ -138,7 +138,7 @@ impl Balancers {
     }
 
     /// Returns the addresses that keep asking `/ready`. A single request is probably an operator's.
-    pub fn ready_pollers(&self, now_ms: u64) -> BTreeSet<IpAddr> {
+    pub(crate) fn ready_pollers(&self, now_ms: u64) -> BTreeSet<IpAddr> {
         let clients = self.ready_clients.iter();
         let pollers =
             clients.filter(|(_, (at_ms, is_repeated))| *is_repeated && is_recent(*at_ms, now_ms));
@@ -163,7 +163,7 @@ impl Balancers {
     }
 
     /// Whether nothing has asked this host for its readiness within `ABSENCE_TIME`.
-    pub const fn are_absent(&self, now_ms: u64) -> bool {
+    pub(crate) const fn are_absent(&self, now_ms: u64) -> bool {
         match self.polled_ms {
             Some(at_ms) => now_ms.saturating_sub(at_ms) >= ABSENCE_TIME.0,
             None => now_ms.saturating_sub(self.started_ms) >= DISCOVERY_TIME.0,
@@ -171,7 +171,7 @@ impl Balancers {
     }
 
     /// Returns the addresses of the balancers that use the agent check.
-    pub fn addresses(&self, now_ms: u64) -> BTreeSet<IpAddr> {
+    pub(crate) fn addresses(&self, now_ms: u64) -> BTreeSet<IpAddr> {
         let named = self
             .known(now_ms)
             .named
@@ -188,7 +188,7 @@ impl Balancers {
     }
 
     /// Returns the readiness that every balancer has acknowledged, if there is one.
-    pub fn acknowledgement(&self, now_ms: u64) -> Option<Acknowledgement> {
+    pub(crate) fn acknowledgement(&self, now_ms: u64) -> Option<Acknowledgement> {
         let is_discovering = now_ms.saturating_sub(self.started_ms) < DISCOVERY_TIME.0;
         let is_expecting = !self.expected.is_empty() && is_recent(self.started_ms, now_ms);
         if is_discovering

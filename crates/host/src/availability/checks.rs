@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::subprocess;
-use aegis_updates_host_os::storage::files::{read_pem, read_text};
+use aegis_updates_host_os::files::{read_pem, read_text};
+use aegis_updates_host_os::{SubprocessError, program_error, run_subprocess};
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
 use aegis_updates_model::base::address::redact_url;
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -71,7 +71,7 @@ impl Check {
     /// Returns why a well-formed check can never pass on this host, if that is so. Blocking.
     pub fn host_error(&self) -> Option<String> {
         let Some(server) = &self.prometheus else {
-            return subprocess::program_error(&self.command).map(|why| format!("command: {why}"));
+            return program_error(&self.command).map(|why| format!("command: {why}"));
         };
         if !Url::parse(server).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
             return Some("prometheus: must have the form http://host:port".to_owned());
@@ -134,10 +134,10 @@ impl Check {
     /// Runs the check once. `node` is this node's name, which is passed to a command.
     pub async fn run(&self, node: &str, time_limit: Duration) -> Result<(), CheckFailure> {
         let Some(server) = &self.prometheus else {
-            let result = subprocess::run(&self.command, node, "", time_limit).await;
+            let result = run_subprocess(&self.command, node, "", time_limit).await;
             return result.map_err(|error| match error {
-                subprocess::Error::Failed { .. } => CheckFailure::Failed(error.to_string()),
-                subprocess::Error::NoResult { .. } => CheckFailure::Unknown(error.to_string()),
+                SubprocessError::Failed { .. } => CheckFailure::Failed(error.to_string()),
+                SubprocessError::NoResult { .. } => CheckFailure::Unknown(error.to_string()),
             });
         };
         let query = self.query.as_deref().unwrap_or_default();

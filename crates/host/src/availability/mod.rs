@@ -1,6 +1,6 @@
 //! Checks whether the database is fit to serve clients, and reports that to load balancers.
 
 pub(crate) mod balancers;
-pub mod checks;
-pub mod moved_clients;
-pub mod readiness;
+pub(crate) mod checks;
+pub(crate) mod moved_clients;
+pub(crate) mod readiness;

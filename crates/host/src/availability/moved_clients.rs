@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::Adapter;
 use tokio::time::timeout;
 
 use crate::availability::readiness::ReadinessSwitch;
@@ -11,7 +11,7 @@ use crate::availability::readiness::ReadinessSwitch;
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a drain moves this node's clients to a node that does not share their data (R20).
-pub async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
+pub(crate) async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
     match adapter.as_aegis() {
         Ok(aegis) => readiness.is_followed() && aegis.has_unreplicated_data().await,
         Err(_) => false,
@@ -26,8 +26,8 @@ pub async fn may_strand_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_database::adapter::aegis::AegisSettings;
-    use aegis_updates_host_database::adapter::{Aegis, RejoinEvidence};
+    use aegis_updates_host_database::RejoinEvidence;
+    use aegis_updates_host_database::aegis::{Aegis, AegisSettings};
 
     use super::*;
     use crate::availability::readiness::State;

@@ -8,9 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files::{remove_durably, run_blocking};
-use aegis_updates_host_os::storage::json_file;
-use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_os::files::remove_durably;
+use aegis_updates_host_os::{json_file, run_blocking, since_boot_ms};
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_node::host_machine::Acknowledgement;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -62,15 +61,15 @@ impl ReadinessSwitch {
             current: Arc::new(sender),
             withheld: Arc::default(),
             last_poll_ms: Arc::default(),
-            balancers: Arc::new(watch::Sender::new(Balancers::new(boot_clock::now_ms()))),
+            balancers: Arc::new(watch::Sender::new(Balancers::new(since_boot_ms()))),
         }
     }
 
     /// Returns a warning if a load balancer used to poll the agent-check port and has stopped. It
     /// would miss a drain and send clients to a database that is restarting.
-    pub fn stale_poll_warning(&self) -> Option<String> {
+    pub(crate) fn stale_poll_warning(&self) -> Option<String> {
         let last_poll_ms = self.last_poll_ms.load(Ordering::Relaxed);
-        let ago_ms = boot_clock::now_ms().saturating_sub(last_poll_ms);
+        let ago_ms = since_boot_ms().saturating_sub(last_poll_ms);
         (last_poll_ms > 0 && ago_ms > POLL_TIMEOUT.0).then(|| {
             format!(
                 "the load balancer has stopped polling the agent-check port (last poll {} ago); check for a firewall. \
@@ -80,7 +79,7 @@ impl ReadinessSwitch {
         })
     }
 
-    pub fn set(&self, state: State, reason: &str) {
+    pub(crate) fn set(&self, state: State, reason: &str) {
         self.current.send_replace(Readiness {
             state,
             reason: reason.to_owned(),
@@ -104,14 +103,12 @@ impl ReadinessSwitch {
     }
 
     /// Returns the readiness that every load balancer has acknowledged, if there is one.
-    pub fn acknowledgement(&self) -> Option<Acknowledgement> {
-        self.balancers
-            .borrow()
-            .acknowledgement(boot_clock::now_ms())
+    pub(crate) fn acknowledgement(&self) -> Option<Acknowledgement> {
+        self.balancers.borrow().acknowledgement(since_boot_ms())
     }
 
     pub fn has_no_balancer(&self) -> bool {
-        self.balancers.borrow().are_absent(boot_clock::now_ms())
+        self.balancers.borrow().are_absent(since_boot_ms())
     }
 
     /// Records that a hook tells a balancer of each drain.
@@ -120,11 +117,11 @@ impl ReadinessSwitch {
     }
 
     pub(crate) fn is_followed(&self) -> bool {
-        self.balancers.borrow().follow_drains(boot_clock::now_ms())
+        self.balancers.borrow().follow_drains(since_boot_ms())
     }
 
-    pub fn agent_check_clients(&self) -> BTreeSet<IpAddr> {
-        self.balancers.borrow().addresses(boot_clock::now_ms())
+    pub(crate) fn agent_check_clients(&self) -> BTreeSet<IpAddr> {
+        self.balancers.borrow().addresses(since_boot_ms())
     }
 
     /// Loads the previous daemon's balancers from `path`, and returns the task that keeps the file
@@ -146,7 +143,7 @@ impl ReadinessSwitch {
             loop {
                 let poll = tokio::time::timeout(ABSENCE_TIME.as_duration(), polls.changed());
                 let known = match poll.await {
-                    Ok(Ok(())) => Some(polls.borrow().known(boot_clock::now_ms())),
+                    Ok(Ok(())) => Some(polls.borrow().known(since_boot_ms())),
                     Ok(Err(_)) => return,
                     Err(_) => None,
                 };
@@ -167,26 +164,26 @@ impl ReadinessSwitch {
     }
 
     /// Waits until a load balancer next polls.
-    pub async fn polled(&self) {
+    pub(crate) async fn polled(&self) {
         // This fails only if the sender is gone, and `self` holds it.
         let _ = self.balancers.subscribe().changed().await;
     }
 
     /// Returns the addresses that keep polling this host in either way.
-    pub fn balancer_addresses(&self) -> BTreeSet<IpAddr> {
-        let pollers = self.balancers.borrow().ready_pollers(boot_clock::now_ms());
+    pub(crate) fn balancer_addresses(&self) -> BTreeSet<IpAddr> {
+        let pollers = self.balancers.borrow().ready_pollers(since_boot_ms());
         &pollers | &self.agent_check_clients()
     }
 
     pub fn record_ready_request(&self, client: IpAddr) {
         self.balancers
-            .send_modify(|it| it.record_ready_request(client, boot_clock::now_ms()));
+            .send_modify(|it| it.record_ready_request(client, since_boot_ms()));
     }
 
     /// Records a poll that acknowledges nothing.
     fn record_unnamed_poll(&self) {
         self.balancers
-            .send_modify(|balancers| balancers.record_unnamed(boot_clock::now_ms()));
+            .send_modify(|balancers| balancers.record_unnamed(since_boot_ms()));
     }
 }
 
@@ -201,7 +198,7 @@ pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
             Ok((stream, client)) => {
                 switch
                     .last_poll_ms
-                    .store(boot_clock::now_ms(), Ordering::Relaxed);
+                    .store(since_boot_ms(), Ordering::Relaxed);
                 let switch = switch.clone();
                 tokio::spawn(async move {
                     answer_poll(stream, client.ip(), &switch).await;
@@ -223,7 +220,7 @@ pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
 /// The response sets the server's weight, because `ready` and `drain` would override a state that
 /// an operator set manually in HAProxy. HAProxy closes the connection after it has applied it.
 async fn answer_poll(mut stream: TcpStream, client: IpAddr, switch: &ReadinessSwitch) {
-    let since_ms = boot_clock::now_ms();
+    let since_ms = since_boot_ms();
     let ready = switch.current().state == State::Ready;
     let response = if ready { "up 100%\n" } else { "up 0%\n" };
     // HAProxy resets a check that has timed out. It will poll again soon.
@@ -298,7 +295,7 @@ mod tests {
         drop(first);
         store.await;
         drop(second.remember_balancers(path));
-        let known = second.balancers.borrow().known(boot_clock::now_ms());
+        let known = second.balancers.borrow().known(since_boot_ms());
         assert_ne!(known, KnownBalancers::default());
     }
 }

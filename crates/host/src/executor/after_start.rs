@@ -3,8 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::subprocess;
+use aegis_updates_host_os::{ProcessIdentity, run_subprocess};
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_node::host_machine::{Failure, FailureKind, HealthProbe, Ledger};
 use tokio::time::{Instant, sleep};
@@ -84,7 +83,7 @@ impl HookRunner {
                 return Ok(());
             }
         };
-        while let Err(error) = subprocess::run(&command, &self.node, "", time_left()).await {
+        while let Err(error) = run_subprocess(&command, &self.node, "", time_left()).await {
             if !process.is_running() {
                 break;
             }

@@ -11,15 +11,11 @@
 use std::path::PathBuf;
 
 use aegis_updates_host_managers::ProcessManager;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::background;
-use aegis_updates_host_os::system::session::Owner;
-use aegis_updates_host_release::binary::probe::Probe;
-use aegis_updates_host_release::binary::{
-    Limits, Prepared, Running, apply_before, backup_current_binary, discard, has_durable_backup,
-    is_durably_installed, prepare, prepared, require_space, require_writable, stage_binary,
-    verify_sha256,
+use aegis_updates_host_os::{Owner, background, files, proc, run_blocking};
+use aegis_updates_host_release::{
+    BinaryProbe, Limits, Prepared, Running, apply_before, backup_current_binary, discard_prepared,
+    find_prepared, has_durable_backup, is_durably_installed, prepare, require_space,
+    require_writable, stage_binary, verify_sha256,
 };
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -81,13 +77,13 @@ impl Executor {
         let staged = stage_binary(&binary_path, &target.digest)
             .await
             .map_err(binary_failure)?;
-        let probe = Probe {
+        let probe = BinaryProbe {
             owner: self.other_database_user().await,
             environment: match &self.protector {
                 Some(protector) => Box::pin(protector.settings.discover_environment()).await,
                 None => Default::default(),
             },
-            ..Probe::new(self.adapter.probe_arguments().to_vec())
+            ..BinaryProbe::new(self.adapter.probe_arguments().to_vec())
         };
         probe
             .run(&staged.path, Some(&self.lock))
@@ -96,7 +92,7 @@ impl Executor {
         // The swap needs a copy of the new binary, and the backup may need one of the old. Check
         // for space now, while every node still serves.
         let paths = self.paths.clone();
-        let space_check = files::run_blocking(move || {
+        let space_check = run_blocking(move || {
             let install_dir = files::parent(paths.install.swap_path());
             require_writable(install_dir)?;
             require_space(install_dir, staged.size, INODES_NEEDED)?;
@@ -233,7 +229,7 @@ impl Executor {
             }
             *prepared_guard = None;
             // Reuse an intact copy that a previous daemon process wrote. Otherwise write a new one.
-            let existing = prepared(&paths.install, &digest).await;
+            let existing = find_prepared(&paths.install, &digest).await;
             *prepared_guard = match existing.map_err(binary_failure)? {
                 Some(existing) => Some(existing),
                 None => {
@@ -257,7 +253,7 @@ impl Executor {
         let install = self.paths.install.clone();
         let work = move |mut prepared_guard: PreparedGuard| async move {
             *prepared_guard = None;
-            discard(&install).await.map_err(binary_failure)
+            discard_prepared(&install).await.map_err(binary_failure)
         };
         let operation = "removing the staged binary next to the install path";
         self.with_file_lock(operation, REMOVE_TIMEOUT, work).await
@@ -314,7 +310,9 @@ impl Executor {
             if installed.await.map_err(binary_failure)? {
                 return Ok(EffectOutput::Nothing);
             }
-            *prepared_guard = prepared(install, digest).await.map_err(binary_failure)?;
+            *prepared_guard = find_prepared(install, digest)
+                .await
+                .map_err(binary_failure)?;
         }
         let Some(prepared_file) = prepared_guard.as_mut() else {
             return Err(Failure::new(

@@ -5,8 +5,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use aegis_updates_host_managers::ProcessManager;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MutexExt as _, ProcessIdentity};
 use tokio::time::{Instant, timeout};
 
 /// Reading the log delays a probe, so it is limited in time and in frequency.

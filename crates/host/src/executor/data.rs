@@ -4,9 +4,7 @@
 //! database is stopped, it also copies or restores the data directory, or restores one of the
 //! database's own backups.
 
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::spans;
+use aegis_updates_host_os::{run_blocking, start_lock, step_span};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::host_machine::{
     DataCopy, DataEffect, EffectOutput, Failure, FailureKind, LaunchConfig, Restore,
@@ -85,7 +83,7 @@ impl Executor {
     /// lock. The swap normally has, but a restart or a retry installs nothing.
     pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
         if let Some(protector) = &self.protector {
-            spans::step("outgoing_writes", protector.fence.before_stop()).await;
+            step_span("outgoing_writes", protector.fence.before_stop()).await;
         }
         let (Some(protector), Ok(Some(installed))) = (&self.protector, self.installed().await)
         else {
@@ -118,7 +116,8 @@ impl Executor {
     async fn lock_start(&self) -> Result<(), Failure> {
         let install = self.paths.install.clone();
         let locked = run_blocking(move || start_lock::lock(&install)).await;
-        locked.map_err(|error| process_failure(aegis_updates_host_managers::Error::Io(error)))
+        locked
+            .map_err(|error| process_failure(aegis_updates_host_managers::ManagerError::Io(error)))
     }
 
     /// Restores that permission.
@@ -127,7 +126,8 @@ impl Executor {
         let unlock =
             move || digests.keep_across(install.program(), || start_lock::unlock(&install));
         let unlocked = run_blocking(unlock).await;
-        unlocked.map_err(|error| process_failure(aegis_updates_host_managers::Error::Io(error)))
+        unlocked
+            .map_err(|error| process_failure(aegis_updates_host_managers::ManagerError::Io(error)))
     }
 
     pub(super) async fn set_start_lock(&self, is_locked: bool) -> Result<EffectOutput, Failure> {

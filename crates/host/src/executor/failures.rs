@@ -1,16 +1,16 @@
 //! Converts errors on this host into `Failure` values for the host state machine, which decides
 //! each step of the update. The failure's kind determines whether the step is retried.
 
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_managers as managers;
-use aegis_updates_host_release::{binary, trust};
+use aegis_updates_host_database::AdapterError;
+use aegis_updates_host_managers::ManagerError;
+use aegis_updates_host_release::{BinaryError, TrustError};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_node::host_machine::{Failure, FailureKind};
 
-pub(crate) fn binary_failure(error: binary::Error) -> Failure {
+pub(crate) fn binary_failure(error: BinaryError) -> Failure {
     let kind = match error.class() {
-        _ if matches!(error, binary::Error::PermitExpired) => FailureKind::LeaseExpired,
+        _ if matches!(error, BinaryError::PermitExpired) => FailureKind::LeaseExpired,
         Class::DiskFull => FailureKind::DiskFull,
         _ if error.is_worth_a_retry() => FailureKind::Transient,
         _ => FailureKind::Permanent,
@@ -19,7 +19,7 @@ pub(crate) fn binary_failure(error: binary::Error) -> Failure {
 }
 
 /// Converts a failed verification of a release's signature. It is always permanent.
-pub(crate) fn trust_failure(error: &trust::Error) -> Failure {
+pub(crate) fn trust_failure(error: &TrustError) -> Failure {
     Failure::new(
         FailureKind::Permanent,
         with_code(&error.to_string(), error.code()),
@@ -32,30 +32,30 @@ fn with_code(message: &str, code: &str) -> String {
     format!("{message} ({code})")
 }
 
-pub(crate) fn process_failure(error: managers::Error) -> Failure {
+pub(crate) fn process_failure(error: ManagerError) -> Failure {
     let kind = match &error {
         _ if error.class() == Class::DiskFull => FailureKind::DiskFull,
-        managers::Error::StillStopping { .. } => FailureKind::TimedOut,
-        managers::Error::NotAllowed { .. } | managers::Error::ForeignDatabase { .. } => {
+        ManagerError::StillStopping { .. } => FailureKind::TimedOut,
+        ManagerError::NotAllowed { .. } | ManagerError::ForeignDatabase { .. } => {
             FailureKind::Permanent
         }
-        managers::Error::Manager { .. }
-        | managers::Error::Io(_)
-        | managers::Error::NoSupervisor { .. }
-        | managers::Error::StartFailed { .. } => FailureKind::Transient,
+        ManagerError::Manager { .. }
+        | ManagerError::Io(_)
+        | ManagerError::NoSupervisor { .. }
+        | ManagerError::StartFailed { .. } => FailureKind::Transient,
     };
     Failure {
         // Every other error concerns the old process, the process manager or the host (R14).
-        is_own: !matches!(error, managers::Error::StartFailed { .. }),
+        is_own: !matches!(error, ManagerError::StartFailed { .. }),
         ..Failure::new(kind, with_source(&error))
     }
 }
 
-pub(crate) fn adapter_failure(error: adapter::Error) -> Failure {
+pub(crate) fn adapter_failure(error: AdapterError) -> Failure {
     Failure::new(FailureKind::Transient, with_source(&error))
 }
 
-pub fn timed_out(operation: &str, time_limit: Millis) -> Failure {
+pub(crate) fn timed_out(operation: &str, time_limit: Millis) -> Failure {
     Failure::new(
         FailureKind::TimedOut,
         format!("{operation} timed out after {time_limit}"),
@@ -79,12 +79,12 @@ mod tests {
         let why = String::new;
         let manager = "PM2".to_owned();
         assert!(
-            process_failure(managers::Error::Manager {
+            process_failure(ManagerError::Manager {
                 manager,
                 why: why()
             })
             .is_own
         );
-        assert!(!process_failure(managers::Error::StartFailed { why: why() }).is_own);
+        assert!(!process_failure(ManagerError::StartFailed { why: why() }).is_own);
     }
 }

@@ -1,7 +1,7 @@
 //! Orders a restart's own commands around the fence (R18). Dependent units stop before it and start
 //! after it. The commands that follow a start run beside the verification.
 
-use aegis_updates_host_managers::Error;
+use aegis_updates_host_managers::ManagerError;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::plans::progress::Step;
@@ -33,7 +33,7 @@ impl Executor {
     }
 
     /// Starts them once clients are let in. An earlier start could leave them failed.
-    pub(super) async fn start_dependents(&self) -> Result<(), Error> {
+    pub(super) async fn start_dependents(&self) -> Result<(), ManagerError> {
         let Ok(_lock) = self.dependents_lock.try_lock() else {
             return Ok(());
         };

@@ -5,11 +5,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host_os::system::background;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_release::binary::fetch::download::Downloaded;
-use aegis_updates_host_release::binary::{Client, Limits};
-use aegis_updates_host_release::trust::SignedRelease;
+use aegis_updates_host_os::{MutexExt as _, background};
+use aegis_updates_host_release::{Client, Downloaded, Limits, SignedRelease};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_model::plans::spec::{Binary, Release};
@@ -86,7 +83,7 @@ impl Fetcher {
     /// Verifies that this host may run `target` and returns its signed entry. Returns `None` if no
     /// release repository is trusted or the host allows unsigned releases. `running` is the version
     /// that `target` would replace, if known.
-    pub async fn verify_release(
+    pub(crate) async fn verify_release(
         &self,
         target: &Binary,
         running: Option<&str>,
@@ -101,7 +98,7 @@ impl Fetcher {
 
     /// Fetches a release from another member or from `url`. A signed release may not exceed its
     /// signed size.
-    pub async fn fetch(
+    pub(crate) async fn fetch(
         &self,
         url: &str,
         fetch_target: FetchTarget,

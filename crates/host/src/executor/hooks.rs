@@ -8,12 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::process::subprocess;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_database::AdapterError;
+use aegis_updates_host_os::{
+    ExecutorLock, MutexExt as _, ProcessIdentity, run_blocking, run_locked, run_subprocess,
+};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::HookName;
 use aegis_updates_model::plans::progress::Step;
@@ -77,7 +75,7 @@ pub(crate) enum HookPhase {
 }
 
 /// Loads the current checks and hooks from the configuration file. Blocking.
-pub type ConfigLoader = Arc<dyn Fn() -> anyhow::Result<(Checks, Hooks)> + Send + Sync>;
+pub(crate) type ConfigLoader = Arc<dyn Fn() -> anyhow::Result<(Checks, Hooks)> + Send + Sync>;
 
 /// Runs this host's hooks and checks, and remembers their latest failures.
 pub struct HookRunner {
@@ -111,7 +109,7 @@ impl HookRunner {
     }
 
     /// Returns an instance with no hooks and no checks.
-    pub fn empty() -> Arc<Self> {
+    pub(crate) fn empty() -> Arc<Self> {
         Self::new(String::new(), Arc::new(|| Ok(Default::default())))
     }
 
@@ -127,12 +125,12 @@ impl HookRunner {
         limit: Duration,
     ) -> anyhow::Result<()> {
         let (_, hooks) = self.load_config().await?;
-        Ok(subprocess::run(&select(hooks), &self.node, "", limit).await?)
+        Ok(run_subprocess(&select(hooks), &self.node, "", limit).await?)
     }
 
     /// Returns a problem to report to the operator: a failing check during the soak, or a failed
     /// `after_undrain` hook.
-    pub fn problem(&self, step: Option<Step>) -> Option<String> {
+    pub(crate) fn problem(&self, step: Option<Step>) -> Option<String> {
         let check_failure = || self.check_failure.locked().clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
         check_failure.or_else(|| {
@@ -167,7 +165,7 @@ impl HookRunner {
             |character: char| character.is_ascii_alphanumeric() || "._-:+".contains(character);
         let why = if hooks.restore.is_empty() {
             let what = "restore a backup automatically; set `restore` under [hooks] in this host's configuration";
-            adapter::Error::Unsupported { what }.to_string()
+            AdapterError::Unsupported { what }.to_string()
         } else if backup.is_empty()
             || backup.starts_with(['.', '-'])
             || !backup.chars().all(is_safe_char)
@@ -182,12 +180,15 @@ impl HookRunner {
     }
 
     /// Restores a database backup with the restore hook, which inherits `lock`.
-    pub async fn restore(&self, restore: &Restore, lock: &ExecutorLock) -> Result<(), Failure> {
+    pub(crate) async fn restore(
+        &self,
+        restore: &Restore,
+        lock: &ExecutorLock,
+    ) -> Result<(), Failure> {
         let Restore { backup, timeout } = restore;
         let command = self.restore_command(backup).await?;
         let variables = [("NODE", self.node.as_str()), ("BACKUP", backup)];
-        let hook_result =
-            subprocess::run_locked(lock, &command, &variables, timeout.as_duration()).await;
+        let hook_result = run_locked(lock, &command, &variables, timeout.as_duration()).await;
         hook_result.map_err(|error| {
             Failure::new(
                 FailureKind::Permanent,
@@ -219,7 +220,7 @@ impl HookRunner {
                 HookPhase::Before => (named.before, "before"),
                 HookPhase::After => (named.after, "after"),
             };
-            let hook_result = subprocess::run(&command, &self.node, "", HOOK_TIMEOUT).await;
+            let hook_result = run_subprocess(&command, &self.node, "", HOOK_TIMEOUT).await;
             hook_result.map_err(|error| {
                 let why = format!("hook {name}.{phase} failed: {error}");
                 Failure::new(FailureKind::Permanent, why)

@@ -16,16 +16,16 @@ pub(super) struct Latest {
 }
 
 impl Latest {
-    pub fn work(&self) -> Option<&Work> {
+    pub(crate) fn work(&self) -> Option<&Work> {
         self.ledger.as_ref()?.work.as_ref()
     }
 
-    pub fn updating_to(&self) -> Option<Digest> {
+    pub(crate) fn updating_to(&self) -> Option<Digest> {
         self.target().map(|it| it.digest)
     }
 
     /// Returns the target of the update or rollback that the leader has granted to this node.
-    pub fn target(&self) -> Option<&Binary> {
+    pub(crate) fn target(&self) -> Option<&Binary> {
         let work = self.ledger.as_ref()?.work.as_ref();
         match &work.filter(|work| !work.is_answered())?.intent.goal {
             Goal::Update { target, .. } | Goal::Rollback { target, .. } => Some(target),
@@ -34,12 +34,12 @@ impl Latest {
     }
 
     /// Whether neither a plan nor a recovery is known to be changing the installed binary.
-    pub fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.is_between_actions() && self.ledger.as_ref().is_some_and(|it| !it.swapped)
     }
 
     /// Like `is_idle`, but also true if a failed plan has installed a binary that it never started.
-    pub fn is_between_actions(&self) -> bool {
+    pub(crate) fn is_between_actions(&self) -> bool {
         self.updating_to().is_none()
             && self
                 .ledger
@@ -48,7 +48,7 @@ impl Latest {
     }
 
     /// Returns the installed binary, if the node has been left on it.
-    pub fn settled(&self, now_ms: u64) -> Option<Digest> {
+    pub(crate) fn settled(&self, now_ms: u64) -> Option<Digest> {
         let (ledger, database) = (self.ledger.as_ref()?, &self.probe.as_ref()?.database);
         // The release is quarantined only once the failure has reached the log.
         let has_just_failed = ledger.work.as_ref().is_some_and(|work| {
@@ -68,7 +68,7 @@ impl Latest {
     }
 
     /// Returns the running binary, if the database has reported its version.
-    pub fn running(&self) -> Option<Binary> {
+    pub(crate) fn running(&self) -> Option<Binary> {
         let database = &self.probe.as_ref()?.database;
         Some(Binary {
             version: database.version.clone()?,
@@ -76,11 +76,11 @@ impl Latest {
         })
     }
 
-    pub fn running_digest(&self) -> Option<Digest> {
+    pub(crate) fn running_digest(&self) -> Option<Digest> {
         self.probe.as_ref()?.database.digest
     }
 
-    pub fn installed(&self) -> Option<Digest> {
+    pub(crate) fn installed(&self) -> Option<Digest> {
         self.probe.as_ref()?.database.installed
     }
 }

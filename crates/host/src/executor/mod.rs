@@ -19,7 +19,7 @@ mod handover;
 mod hooks;
 mod latest;
 mod multi_file;
-pub mod peer_fetch;
+pub(crate) mod peer_fetch;
 mod probes;
 mod process;
 mod pruning;
@@ -52,15 +52,10 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::hooks::{HookRunner, Hooks};
 pub use self::multi_file::SINGLE_BINARY_RELEASE;
-use aegis_updates_host_database::adapter::{self, Adapter};
-use aegis_updates_host_managers::{self as manager, ProcessManager};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::storage::digests::DigestCache;
-use aegis_updates_host_os::storage::files::{self, run_blocking};
-use aegis_updates_host_os::system::background;
-use aegis_updates_host_release::binary::{FetchConfig, Prepared};
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host_database::{Adapter, AdapterError};
+use aegis_updates_host_managers::{ManagerError, ProcessManager};
+use aegis_updates_host_os::{DigestCache, ExecutorLock, Install, background, files, run_blocking};
+use aegis_updates_host_release::{FetchConfig, Keyring, Prepared};
 
 use crate::agent::effects::HostEffects;
 use crate::agent::ledger_file::LedgerFile;
@@ -402,7 +397,7 @@ impl HostEffects for Executor {
         }
     }
 
-    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>> {
         Box::pin(async move { self.adapter.drain(&self.link.peers()).await })
     }
 
@@ -457,7 +452,7 @@ impl HostEffects for Executor {
     }
 
     /// Also runs the periodic housekeeping, because the driver calls this every second.
-    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, manager::Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async move {
             self.prune().await;
             self.pin_root().await;

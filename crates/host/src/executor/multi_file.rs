@@ -5,10 +5,8 @@
 use std::fs;
 use std::path::PathBuf;
 
-use aegis_updates_host_os::system::background::run_blocking;
-use aegis_updates_host_release::binary::archive::release_dirs;
-use aegis_updates_host_release::binary::verify_sha256;
-use aegis_updates_host_release::trust::SignedRelease;
+use aegis_updates_host_os::background::run_blocking;
+use aegis_updates_host_release::{SignedRelease, release_dirs, verify_sha256};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};

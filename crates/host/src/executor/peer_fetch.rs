@@ -14,15 +14,11 @@ use std::pin::pin;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_release::binary::fetch::download::{Downloaded, download_from, find_local};
-use aegis_updates_host_release::binary::fetch::fetch_error::FetchError;
-use aegis_updates_host_release::binary::fetch::source::{
-    ArtifactSource, ByteCounter, FROM_MEMBER, Limits, RELEASE_MAX, Transfer,
+use aegis_updates_host_os::{MutexExt as _, files, run_blocking};
+use aegis_updates_host_release::{
+    ArtifactSource, BinaryError, ByteCounter, Client, Downloaded, FROM_MEMBER, FetchError, Limits,
+    RELEASE_MAX, Transfer, archive, download_from, find_local,
 };
-use aegis_updates_host_release::binary::{Client, Error, archive};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use futures_util::future::BoxFuture;
@@ -61,14 +57,14 @@ pub enum FetchTarget {
 
 impl FetchTarget {
     /// Selects `archive` if the release is unpacked as a whole, and the binary otherwise.
-    pub const fn select(program: Digest, archive: Option<Digest>) -> Self {
+    pub(crate) const fn select(program: Digest, archive: Option<Digest>) -> Self {
         match archive {
             Some(archive) => Self::Archive(archive),
             None => Self::Binary(program),
         }
     }
 
-    pub const fn digest(&self) -> &Digest {
+    pub(crate) const fn digest(&self) -> &Digest {
         match self {
             Self::Binary(digest) | Self::Archive(digest) => digest,
         }
@@ -109,7 +105,7 @@ pub async fn fetch(
     directory: &Path,
     target: FetchTarget,
     limits: &Limits,
-) -> Result<Downloaded, Error> {
+) -> Result<Downloaded, BinaryError> {
     let _guard = DownloadGuard::register(directory, target);
     let expected = target.digest();
     let end = Instant::now() + limits.deadline;
@@ -147,7 +143,7 @@ pub async fn fetch(
     if origin.upload_node().is_none() {
         return download_from(&origin, directory, expected, &share_of_limits(1)).await;
     }
-    Err(Error::Origin {
+    Err(BinaryError::Origin {
         url: url.to_owned(),
         doing: "fetch the release from",
         trouble: FetchError::Other {
@@ -177,7 +173,7 @@ async fn fetch_from_any_member(
     directory: &Path,
     expected: &Digest,
     limits: &Limits,
-) -> Result<Option<Downloaded>, Error> {
+) -> Result<Option<Downloaded>, BinaryError> {
     if let Some(local_copy) = find_local(directory, expected).await? {
         return Ok(Some(local_copy));
     }
@@ -218,10 +214,10 @@ async fn has_complete_file(link: &dyn ClusterLink, name: &NodeName, digest: Dige
 }
 
 /// Whether the error is a problem on this host, which another source would not fix.
-fn is_local_error(error: &Error) -> bool {
+fn is_local_error(error: &BinaryError) -> bool {
     matches!(
         error,
-        Error::Staging(_) | Error::NoSpace(_) | Error::Busy { .. }
+        BinaryError::Staging(_) | BinaryError::NoSpace(_) | BinaryError::Busy { .. }
     )
 }
 
@@ -286,13 +282,13 @@ struct MemberSource<'a> {
 impl MemberSource<'_> {
     /// Requests a piece. The first one is retried, because the member may learn of the plan
     /// slightly later than this host.
-    async fn request_piece(&self, offset: u64) -> Result<Piece, Error> {
+    async fn request_piece(&self, offset: u64) -> Result<Piece, BinaryError> {
         let end = Instant::now() + FIRST_PIECE_TIMEOUT;
         loop {
             match self.link.fetch_piece(self.name, self.digest, offset).await {
                 Ok(received) => return Ok(received),
                 Err(why) if offset > 0 || Instant::now() >= end => {
-                    return Err(Error::Origin {
+                    return Err(BinaryError::Origin {
                         url: self.name.to_string(),
                         doing: "fetch the release from",
                         trouble: FetchError::Other {
@@ -315,7 +311,7 @@ impl ArtifactSource for MemberSource<'_> {
         self.name.as_str()
     }
 
-    fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
+    fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), BinaryError>> {
         Box::pin(async move {
             let mut offset = 0;
             loop {

@@ -3,16 +3,12 @@
 
 use std::sync::atomic::Ordering;
 
-use aegis_updates_host_database::adapter::Probe;
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_managers::{Error, INSPECTION_MAX, RunningProcess};
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::storage::space::free_space;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_database::Probe;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_managers::{INSPECTION_MAX, ManagerError, RunningProcess};
+use aegis_updates_host_os::{
+    ProcessIdentity, free_space, proc, run_blocking, shell_quote, since_boot_ms, start_lock,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::fleet::observation::Database;
@@ -34,7 +30,7 @@ impl Executor {
         drained: bool,
         response_timeout: Millis,
     ) -> HealthProbe {
-        let at_ms = boot_clock::now_ms();
+        let at_ms = since_boot_ms();
         // Identify the process first, so that a response from a previous process is never
         // attributed to this one.
         let inspected = self.inspect_process().await;
@@ -47,7 +43,7 @@ impl Executor {
         if !is_locked {
             manager_state.failure = self.crashes.observe(&*self.process, identity).await;
         }
-        let asked_ms = boot_clock::now_ms();
+        let asked_ms = since_boot_ms();
         let peers = self.link.peers();
         let Probe {
             mut health,
@@ -57,7 +53,7 @@ impl Executor {
             replication,
         } = self.adapter.probe(&peers, response_timeout).await;
         let is_unknown = unknown_reason.is_some();
-        let waited_ms = (boot_clock::now_ms() - asked_ms).min(response_timeout.0);
+        let waited_ms = (since_boot_ms() - asked_ms).min(response_timeout.0);
         let is_confirmed = identity.map_or(!has_response, ProcessIdentity::is_running);
         // The driver abandons a slower probe, so a longer inspection means that the host was suspended.
         let inspected_ms = if is_confirmed {
@@ -163,13 +159,15 @@ impl Executor {
     /// Returns the running process and the installed binary's digest. An error means that the
     /// process manager or the disk could not be queried, and implies nothing about the database's
     /// health.
-    async fn inspect_process(&self) -> Result<(Option<RunningProcess>, Option<Digest>), Error> {
+    async fn inspect_process(
+        &self,
+    ) -> Result<(Option<RunningProcess>, Option<Digest>), ManagerError> {
         let running = RunningProcess::find(&*self.process, &self.digests).await?;
         Ok((running, self.installed().await?))
     }
 
     /// Returns the installed binary's digest, or `None` if the file is missing.
-    pub(super) async fn installed(&self) -> Result<Option<Digest>, Error> {
+    pub(super) async fn installed(&self) -> Result<Option<Digest>, ManagerError> {
         let (digests, path) = (
             self.digests.clone(),
             self.paths.install.program().to_owned(),
@@ -177,7 +175,7 @@ impl Executor {
         run_blocking(move || match digests.hash_path(&path) {
             Ok(digest) => Ok(Some(digest)),
             Err(error) if error.is_not_found() => Ok(None),
-            Err(error) => Err(Error::Io(error)),
+            Err(error) => Err(ManagerError::Io(error)),
         })
         .await
     }

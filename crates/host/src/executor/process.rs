@@ -1,10 +1,8 @@
 //! Actions that stop and start the database's process through its process manager.
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_managers::{Error, RunningProcess};
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_managers::{ManagerError, RunningProcess};
+use aegis_updates_host_os::{ProcessIdentity, proc, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::text::format_names;
@@ -52,7 +50,7 @@ impl Executor {
         }
         if let Err(error) = stopped {
             self.role_recorder.invalidate().await;
-            let is_still_running = matches!(error, Error::StillStopping { .. });
+            let is_still_running = matches!(error, ManagerError::StillStopping { .. });
             let mut failure = process_failure(error);
             if is_still_running && let Some(hint) = self.explain_slow_exit().await {
                 failure.detail = format!("{}; {hint}", failure.detail);
@@ -129,13 +127,13 @@ impl Executor {
         self.process.set_installed_digest(installed);
         if let Some(why) = self.crashed_leader_hold().await {
             self.crashes.end_restart(None);
-            return Err(process_failure(Error::NotAllowed { why }));
+            return Err(process_failure(ManagerError::NotAllowed { why }));
         }
         let started_at = Instant::now();
         let started = async {
             let identity = self.process.start(*digest, launch_config).await?;
             let running = RunningProcess::from_identity(identity, &self.digests).await?;
-            running.ok_or_else(|| Error::StartFailed {
+            running.ok_or_else(|| ManagerError::StartFailed {
                 why: "the process exited immediately".to_owned(),
             })
         };

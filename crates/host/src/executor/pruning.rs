@@ -5,11 +5,10 @@
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_release::binary::archive::release_dirs;
-use aegis_updates_host_release::binary::prune::prune;
-use aegis_updates_host_release::binary::{Error, discard, find_any_prepared};
+use aegis_updates_host_os::{MutexExt as _, run_blocking};
+use aegis_updates_host_release::{
+    BinaryError, discard_prepared, find_any_prepared, prune_binaries, release_dirs,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_node::host_machine::Ledger;
@@ -68,7 +67,7 @@ impl Executor {
         if prepared_guard
             .take_if(|prepared| !needed.contains(&prepared.digest()))
             .is_some()
-            && let Err(error) = discard(&self.paths.install).await
+            && let Err(error) = discard_prepared(&self.paths.install).await
         {
             tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
         }
@@ -78,11 +77,11 @@ impl Executor {
         let paths = self.paths.clone();
         let keep_count = paths.fetch_config.releases_kept;
         let keep_count = keep_count.map_or(BACKUPS_KEPT, NonZeroUsize::get);
-        let pruned = files::run_blocking(move || {
-            let artifacts = prune(&paths.artifacts, &needed_downloads, STAGED_KEPT)?;
-            let backups = prune(&paths.backups, &needed, keep_count)?;
+        let pruned = run_blocking(move || {
+            let artifacts = prune_binaries(&paths.artifacts, &needed_downloads, STAGED_KEPT)?;
+            let backups = prune_binaries(&paths.backups, &needed, keep_count)?;
             let unpacked = release_dirs::prune(&paths.install, &needed, keep_count)?;
-            Ok::<_, Error>(artifacts + backups + unpacked)
+            Ok::<_, BinaryError>(artifacts + backups + unpacked)
         });
         match pruned.await {
             Ok(0) => {}

@@ -1,7 +1,7 @@
 //! Applies the restart guard to the starts that the daemon requests from an external process
 //! manager. The built-in supervisor applies it itself.
 
-use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::Adapter;
 
 use super::Executor;
 

@@ -7,9 +7,8 @@
 
 use std::sync::atomic::Ordering;
 
-use aegis_updates_host_managers::service::diagnosis::UNSAVED_START_WARNING;
-use aegis_updates_host_managers::{ServiceChange, ServiceNeeds};
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_managers::{ServiceChange, ServiceNeeds, UNSAVED_START_WARNING};
+use aegis_updates_host_os::run_blocking;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::host_machine::{Failure, FailureKind};
 use serde::de::DeserializeOwned;

@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::{self, RejoinEvidence};
+use aegis_updates_host_database::{AdapterError, RejoinEvidence};
 use aegis_updates_host_managers::active_clients;
-use aegis_updates_host_os::process::idle::{idle_clients, recent_senders, running_requests};
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host_os::{
+    idle_clients, is_local_address, recent_senders, run_blocking, running_requests,
+};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::HookName;
 use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
@@ -98,7 +98,7 @@ impl Executor {
     }
 
     /// Transfers the leadership of a database that would otherwise hold an election.
-    async fn transfer_leadership(&self) -> Result<(), adapter::Error> {
+    async fn transfer_leadership(&self) -> Result<(), AdapterError> {
         if self.is_hard_fork() || handover::required_by(&self.adapter).is_some() {
             return Ok(());
         }
@@ -125,7 +125,7 @@ impl Executor {
             return self.wait_for_requests(time_limit).await;
         }
         // A balancer on this host may poll one of its addresses, and connect to another.
-        if balancers.iter().any(|it| is_local(*it)) {
+        if balancers.iter().any(|it| is_local_address(*it)) {
             balancers.insert(Ipv4Addr::LOCALHOST.into());
         }
         let (requests, closed) = tokio::join!(

@@ -5,11 +5,11 @@ use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_database::copies::room::{check_room, reserve_scratch};
-use aegis_updates_host_database::copies::{DataDir, EXPORT, Store};
-use aegis_updates_host_os::storage::copy::copy_contents;
-use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_database::{
+    Adapter, CopyStore, DataDir, EXPORT, check_room, reserve_scratch,
+};
+use aegis_updates_host_os::copy_contents;
+use aegis_updates_host_os::files::io_context;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::trial::Conversion;
@@ -17,7 +17,7 @@ use aegis_updates_model::data::trial::Conversion;
 use super::file_jobs::Location;
 
 /// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.
-pub async fn run(
+pub(crate) async fn run(
     location: &Location,
     conversion: &Conversion,
     adapter: &Adapter,
@@ -40,7 +40,7 @@ pub async fn run(
 }
 
 /// Writes the export below `scratch`. Its files are as readable as the model's directory in `data`.
-pub async fn export(
+pub(crate) async fn export(
     conversion: &Conversion,
     adapter: &Adapter,
     data: &DataDir,
@@ -80,7 +80,11 @@ pub async fn export(
 
 /// Makes the export a copy. Fails unless the rollback still has room to save the files that it
 /// replaces and to restore this copy, which is larger than the compressed files.
-pub fn keep(conversion: &Conversion, data: &DataDir, store: &Store) -> Result<(), DataError> {
+pub(crate) fn keep(
+    conversion: &Conversion,
+    data: &DataDir,
+    store: &CopyStore,
+) -> Result<(), DataError> {
     let saved = store.save_export(data, &conversion.copy, &conversion.model);
     check_room(data, store, 1, saved?)
 }

@@ -24,14 +24,11 @@ use std::io::Write;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_database::adapter::aegis::survey::exit;
-use aegis_updates_host_database::copies::room::wait_for_room;
-use aegis_updates_host_database::copies::{Change, DataDir, OwnFiles, Store, is_missing};
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::session::Owner;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_database::{
+    Adapter, CopyStore, DataDir, OwnFiles, RestoreChange, aegis, is_missing, wait_for_room,
+};
+use aegis_updates_host_os::{Launch, Owner, files};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_model::data::copy::{CopyId, CopyKind};
@@ -97,7 +94,7 @@ pub enum FileJob {
 
 impl Location {
     /// Returns the location for a database that is started with `launch`, if it is known.
-    pub fn find(
+    pub(crate) fn find(
         adapter: &Adapter,
         configured: Option<&PathBuf>,
         launch: Option<&Launch>,
@@ -126,7 +123,7 @@ impl Location {
     }
 
     /// Opens the live data. This tool's own files are hidden, so no job copies or removes them.
-    pub fn open(&self) -> Result<DataDir, DataError> {
+    pub(crate) fn open(&self) -> Result<DataDir, DataError> {
         let data = DataDir::open(&self.path, self.owner.clone())?;
         Ok(data.without(self.own_files()))
     }
@@ -138,8 +135,8 @@ impl Location {
 
     /// Opens the store of copies for changes. This moves it out of the data directory if possible, and
     /// finishes a restore that a release with stored format 2 left incomplete.
-    pub(super) fn store(&self, data: &DataDir) -> Result<Store, DataError> {
-        Ok(Store::create(data, files::parent(&self.helper_dir))?)
+    pub(super) fn store(&self, data: &DataDir) -> Result<CopyStore, DataError> {
+        Ok(CopyStore::create(data, files::parent(&self.helper_dir))?)
     }
 
     /// Records a removal before it happens, because a repeated restore no longer finds the file. A
@@ -160,7 +157,7 @@ impl FileJob {
     pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
         match self {
             Self::Survey | Self::HasSavedSince(_) | Self::TornModels(_) => false,
-            Self::List => match Store::open(data_dir) {
+            Self::List => match CopyStore::open(data_dir) {
                 Ok(store) => store.unfinished_restore().is_some(),
                 // A store that cannot be read may have such a restore.
                 Err(_) => !is_missing(data_dir),
@@ -172,7 +169,7 @@ impl FileJob {
 
     /// Runs the job, and returns its result as JSON. `is_wanted` tells whether the daemon is still
     /// waiting for it. Blocking.
-    pub fn run(
+    pub(crate) fn run(
         &self,
         location: &Location,
         adapter: &Adapter,
@@ -186,7 +183,7 @@ impl FileJob {
         let store = || location.store(&data);
         Ok(match self {
             Self::List => {
-                let mut listed = Store::open(&location.path)?;
+                let mut listed = CopyStore::open(&location.path)?;
                 if listed.unfinished_restore().is_some() {
                     // Opening the store for changes finishes that restore.
                     listed = store()?;
@@ -195,9 +192,9 @@ impl FileJob {
             }
             Self::Survey => json!(adapter.survey(&data)?),
             Self::HasSavedSince(unix_ms) => {
-                json!(exit::has_saved_since(*unix_ms, |path| data.inspect(path))?)
+                json!(aegis::has_saved_since(*unix_ms, |path| data.inspect(path))?)
             }
-            Self::TornModels(unix_ms) => json!(exit::torn_models(&data, unix_ms)?),
+            Self::TornModels(unix_ms) => json!(aegis::torn_models(&data, unix_ms)?),
             Self::OtherFiles(files) => match (Scope::of(adapter), files) {
                 (None, _) => json!(OtherFiles::new()),
                 (Some(scope), Files::Live) => json!(scope.list(&data, true)?),
@@ -269,9 +266,9 @@ fn restore(
     // `saved` is reached through the store's handle, which must stay open.
     let store = location.store(data)?;
     let saved = store.files_of(copy)?;
-    let may_change = |path: &Path, change: Change| {
+    let may_change = |path: &Path, change: RestoreChange| {
         let is_made = is_selected(path) && is_allowed(copy, path, change);
-        if is_made && change != Change::Write {
+        if is_made && change != RestoreChange::Write {
             location.note_removal(path);
         }
         is_made
@@ -284,13 +281,13 @@ fn restore(
 ///
 /// Removing a `NAME.json` is safe only because `conversion::export` also copies the files that the
 /// database has not read. Otherwise, the restore would delete an unreadable collection.
-fn is_allowed(copy: &CopyId, path: &Path, change: Change) -> bool {
+fn is_allowed(copy: &CopyId, path: &Path, change: RestoreChange) -> bool {
     let is_json = path.extension().is_some_and(|it| it == "json");
     let names_collection = is_json && path.components().count() == 2;
     match change {
-        Change::Write => true,
-        Change::RemoveFile => !copy.is_converted() || names_collection,
-        Change::RemoveDirectory => !copy.is_converted(),
+        RestoreChange::Write => true,
+        RestoreChange::RemoveFile => !copy.is_converted() || names_collection,
+        RestoreChange::RemoveDirectory => !copy.is_converted(),
     }
 }
 
@@ -305,8 +302,8 @@ pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path:
 mod tests {
     use std::os::unix::fs::DirBuilderExt;
 
-    use aegis_updates_host_database::adapter::RejoinEvidence;
-    use aegis_updates_host_database::adapter::aegis::{Aegis, AegisSettings};
+    use aegis_updates_host_database::RejoinEvidence;
+    use aegis_updates_host_database::aegis::{Aegis, AegisSettings};
 
     use super::*;
 
@@ -358,11 +355,11 @@ mod tests {
         let whole: CopyId = "c-1".parse().unwrap();
         let converted = CopyId::converted(1);
         for (path, change, expected) in [
-            ("docs/a.json", Change::Write, true),
-            ("docs/a.json", Change::RemoveFile, true),
-            ("docs/a.json", Change::RemoveDirectory, false),
-            ("docs/a.txt", Change::RemoveFile, false),
-            ("docs/old/a.json", Change::RemoveFile, false),
+            ("docs/a.json", RestoreChange::Write, true),
+            ("docs/a.json", RestoreChange::RemoveFile, true),
+            ("docs/a.json", RestoreChange::RemoveDirectory, false),
+            ("docs/a.txt", RestoreChange::RemoveFile, false),
+            ("docs/old/a.json", RestoreChange::RemoveFile, false),
         ] {
             assert!(is_allowed(&whole, Path::new(path), change));
             let actual = is_allowed(&converted, Path::new(path), change);

@@ -30,7 +30,7 @@ pub(crate) mod listener;
 pub(crate) mod new_directory;
 pub(crate) mod other_files;
 pub(crate) mod sandbox;
-pub mod timing;
+pub(crate) mod timing;
 pub(crate) mod trial;
 
 use std::collections::BTreeMap;
@@ -44,16 +44,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use self::file_jobs::{FileJob, Location};
-pub use self::sandbox::probe as probe_sandbox;
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_managers::service::pm2::{App, ecosystem};
-use aegis_updates_host_managers::{ServiceChange, Systemd};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::storage::job_file::{JobDocument, write};
-use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_database::Adapter;
+use aegis_updates_host_managers::pm2::App;
+use aegis_updates_host_managers::systemd::Systemd;
+use aegis_updates_host_managers::{ServiceChange, pm2};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{
+    Install, JobDocument, Launch, ProcessIdentity, files, json_file, write_job_file,
+};
 
 use self::trial::TrialJob;
 use crate::shared_binary::replace::{Part, Replacement};
@@ -164,22 +162,20 @@ pub async fn execute(
             encode_status(replacement.apply())
         }
         Job::EvaluateEcosystem(app, file, stored) => {
-            encode(Ok(ecosystem::evaluate(&app, &file, &stored).await))
+            encode(Ok(pm2::evaluate_ecosystem_file(&app, &file, &stored).await))
         }
         Job::ReadUnit(unit, running) => encode_status(
             Systemd::new(&unit)
                 .next_start(
                     install,
                     &running,
-                    aegis_updates_host_managers::service::systemd::Sight::Full,
+                    aegis_updates_host_managers::systemd::Sight::Full,
                 )
                 .await
                 .map(|it| it.launch.ok()),
         ),
         Job::InspectNewDirectory(location) => encode(Ok(new_directory::inspect(&location))),
-        Job::ResetSockets(inodes) => {
-            encode_status(aegis_updates_host_os::process::tcp::reset_all(&inodes))
-        }
+        Job::ResetSockets(inodes) => encode_status(aegis_updates_host_os::tcp::reset_all(&inodes)),
         Job::ProbeSandbox => encode(sandbox::probe().await),
         Job::ProbeListener => encode(listener::probe().await),
         Job::Trial(trial) => {
@@ -192,7 +188,7 @@ pub async fn execute(
             is_background,
         } => {
             if is_background {
-                aegis_updates_host_os::system::background::lower_priority();
+                aegis_updates_host_os::background::lower_priority();
             }
             let _lock = lock_copies(directory)?;
             encode(conversion::run(&location, &job, adapter, still_wanted).await)
@@ -209,7 +205,7 @@ pub async fn execute(
     };
     // If the job file is gone, the daemon is no longer waiting for the result.
     if path.exists() {
-        write(&path.with_extension("result"), result)?;
+        write_job_file(&path.with_extension("result"), result)?;
     }
     Ok(())
 }
@@ -267,7 +263,7 @@ mod tests {
         ] {
             let path = directory.path().join(prefix + case);
             if exists {
-                write(&path, Job::ProbeSandbox).unwrap();
+                write_job_file(&path, Job::ProbeSandbox).unwrap();
             }
             assert_eq!(is_wanted(&path), expected, "{case}");
         }

@@ -2,15 +2,15 @@
 
 use std::fs;
 
-use aegis_updates_host_database::copies::check_access;
-use aegis_updates_host_os::system::session::as_user;
+use aegis_updates_host_database::check_access;
+use aegis_updates_host_os::as_user;
 use rustix::fs::Access;
 use serde::{Deserialize, Serialize};
 
 use super::file_jobs::Location;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum NewDirectory {
+pub(crate) enum NewDirectory {
     Usable,
     /// It may hold another database's files.
     NotEmpty,

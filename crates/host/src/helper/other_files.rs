@@ -9,9 +9,8 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_database::copies::{DataDir, check_depth, data_entries};
-use aegis_updates_host_os::storage::files::{Error, io_context};
+use aegis_updates_host_database::{Adapter, DataDir, check_depth, data_entries};
+use aegis_updates_host_os::files::{Error, io_context};
 use aegis_updates_model::data::other_files::{Content, OtherFile, OtherFiles};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
@@ -34,12 +33,12 @@ pub(crate) struct Scope {
 impl Scope {
     /// Returns `None` for a database other than Aegis. Its inventory need not name any files, and its
     /// storage engine may compact them freely.
-    pub fn of(adapter: &Adapter) -> Option<Self> {
+    pub(crate) fn of(adapter: &Adapter) -> Option<Self> {
         let claimed = adapter.model_files().into_values().flatten().collect();
         adapter.surveys_files().then_some(Self { claimed })
     }
 
-    pub fn contains(&self, path: &Path) -> bool {
+    pub(crate) fn contains(&self, path: &Path) -> bool {
         let is_claimed = |claim: &String| {
             path.starts_with(claim)
                 && (claim.starts_with(COLD_TIER) || !path.starts_with(COLD_TIER))
@@ -52,7 +51,7 @@ impl Scope {
 
     /// Whether the names in a directory show that it has no such file, which spares the daemon a
     /// helper job. A directory that looks empty may be hidden by the daemon's sandbox.
-    pub fn is_absent_from(&self, directory: &Path) -> bool {
+    pub(crate) fn is_absent_from(&self, directory: &Path) -> bool {
         let entries = data_entries(directory, Path::new("")).unwrap_or_default();
         !entries.is_empty()
             && !entries.iter().any(|it| self.contains(it))
@@ -61,7 +60,7 @@ impl Scope {
 
     /// Lists the files of a data directory. In a copy, `follows_links` must be false: it is read as
     /// root, and its links lead to what the database's user could not read.
-    pub fn list(&self, data: &DataDir, follows_links: bool) -> Result<OtherFiles, Error> {
+    pub(crate) fn list(&self, data: &DataDir, follows_links: bool) -> Result<OtherFiles, Error> {
         let (mut files, mut pending) =
             (OtherFiles::new(), Vec::from_iter(data.list(Path::new(""))?));
         while let Some(path) = pending.pop() {
@@ -126,7 +125,7 @@ pub(super) struct Watch {
 
 impl Watch {
     /// Returns `None` if the kernel refuses, for example at its limit of watches.
-    pub fn start(data: &DataDir, files: &OtherFiles) -> Option<Self> {
+    pub(crate) fn start(data: &DataDir, files: &OtherFiles) -> Option<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
         let flags = WatchFlags::OPEN
             | WatchFlags::DELETE_SELF
@@ -146,7 +145,7 @@ impl Watch {
     }
 
     /// Returns the files that no process has touched, or `None` if events were dropped.
-    pub fn untouched(mut self) -> Option<BTreeSet<String>> {
+    pub(crate) fn untouched(mut self) -> Option<BTreeSet<String>> {
         let (mut buffer, mut touched) = ([MaybeUninit::uninit(); 4096], BTreeSet::new());
         let mut events = inotify::Reader::new(&self.inotify, &mut buffer);
         loop {

@@ -9,13 +9,10 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::copies::{SCRATCH, Store};
-use aegis_updates_host_managers::launch_inputs::read_start;
-use aegis_updates_host_managers::service::systemd::credentials;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{self, io_context};
-use aegis_updates_host_os::system::session::{Owner, as_user};
-use aegis_updates_host_os::system::tools::{run_ip, run_tool, tool_command};
+use aegis_updates_host_database::{CopyStore, SCRATCH};
+use aegis_updates_host_managers::{read_start, systemd};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{Owner, as_user, files, proc, run_ip, run_tool, tool_command};
 use aegis_updates_model::data::error::DataError;
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
@@ -43,11 +40,11 @@ pub struct Confinement {
 
 impl Confinement {
     /// Reads the restrictions of a running process.
-    pub fn of(pid: u32) -> Self {
+    pub(crate) fn of(pid: u32) -> Self {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let mut confinement = Self {
             no_new_privileges: status.lines().any(|line| line == "NoNewPrivs:\t1"),
-            credentials: credentials::sources(pid),
+            credentials: systemd::credential_sources(pid),
             ..Self::default()
         };
         let process = procfs::process::Process::new(pid.cast_signed());
@@ -85,7 +82,7 @@ impl Confinement {
         let read =
             |(path, source): (PathBuf, PathBuf)| Some((path, read_start(&source, BYTES_MAX)?));
         let contents = Vec::from_iter(sources.into_iter().filter_map(read));
-        let root = Path::new(credentials::DIRECTORY);
+        let root = Path::new(systemd::CREDENTIALS_DIRECTORY);
         run_mount(&["-t", "tmpfs", "-o", "mode=755", "tmpfs"], root).await?;
         files::create_public_dirs(directory).map_err(io_context("create", directory))?;
         for (path, content) in contents {
@@ -117,7 +114,7 @@ pub async fn probe() -> Result<(), DataError> {
 }
 
 /// Builds the `unshare` command that creates the private namespaces.
-pub fn unshare() -> Command {
+pub(crate) fn unshare() -> Command {
     let mut command = tool_command("unshare");
     if !geteuid().is_root() {
         command.arg("--map-root-user");
@@ -128,7 +125,7 @@ pub fn unshare() -> Command {
 }
 
 /// Sets up the network and the mounts. Runs inside the namespaces.
-pub async fn isolate(
+pub(crate) async fn isolate(
     data_dir: &Path,
     owner: Option<&Owner>,
     confinement: &Confinement,
@@ -170,7 +167,7 @@ async fn run_mount(options: &[&str], target: &Path) -> Result<(), DataError> {
 /// Mounts the scratch copy over the data directory, and returns the mount point.
 async fn mount_scratch(data_dir: &Path, owner: Option<&Owner>) -> Result<PathBuf, DataError> {
     let resolved = fs::canonicalize(data_dir).map_err(io_context("resolve", data_dir))?;
-    let store = Store::open(&resolved)?;
+    let store = CopyStore::open(&resolved)?;
     // systemd keeps the directory of a `DynamicUser=` service below one that only root may enter,
     // and replaces that one for the service. Do the same.
     let is_closed = |path: &&Path| as_user(owner, || fs::metadata(path.join("."))).is_err();

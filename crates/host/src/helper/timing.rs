@@ -6,8 +6,8 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::Aegis;
-use aegis_updates_host_os::storage::copy::ThrottledWriter;
+use aegis_updates_host_database::aegis::Aegis;
+use aegis_updates_host_os::ThrottledWriter;
 use aegis_updates_model::data::timing::{VaultSize, extrapolate_writes};
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};

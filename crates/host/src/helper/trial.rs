@@ -11,17 +11,12 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
-use aegis_updates_host_database::adapter::aegis::survey::Survey;
-use aegis_updates_host_database::copies::room::reserve_scratch;
-use aegis_updates_host_database::copies::{DataDir, open_nonblocking};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::guarded;
-use aegis_updates_host_os::system::session::{self, Owner};
-use aegis_updates_host_os::system::tools::{describe_failure, run_tool, tool_command};
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_database::aegis::{Context, KnownItems, Server, Survey};
+use aegis_updates_host_database::{Adapter, DataDir, open_nonblocking, reserve_scratch};
+use aegis_updates_host_os::{
+    Install, Launch, Owner, describe_failure, guarded, run_tool, set_new_session, spawn_session,
+    tool_command, unix_ms,
+};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_model::data::error::DataError;
@@ -101,13 +96,13 @@ pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
 
 /// Copies the data, runs this program again inside the namespaces, and removes the copy. The trial
 /// is cancelled once `is_wanted` returns false.
-pub async fn run(
+pub(crate) async fn run(
     trial: &TrialJob,
     adapter: &Adapter,
     is_wanted: impl Fn() -> bool,
 ) -> Result<TrialOutcome, DataError> {
     if trial.is_background {
-        aegis_updates_host_os::system::background::lower_priority();
+        aegis_updates_host_os::background::lower_priority();
     }
     if trial.location.path == Path::new(sandbox::EMPTY_DATA_DIR) {
         return enter_namespaces().await;
@@ -382,8 +377,8 @@ async fn start(
         .stdout(log.try_clone().map_err(start_error)?)
         .stderr(log);
     let owner = switchable(launch.owner.as_ref());
-    session::set_new_session(&mut command, launch.limits, owner);
-    session::spawn(&mut command).await.map_err(start_error)
+    set_new_session(&mut command, launch.limits, owner);
+    spawn_session(&mut command).await.map_err(start_error)
 }
 
 /// Returns `owner` unless this is a user namespace. Such a namespace denies `setgroups` and maps a

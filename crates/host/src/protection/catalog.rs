@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::Adapter;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use aegis_updates_model::data::error::DataError;
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::copies::{Store, StoreNote};
-use aegis_updates_host_os::storage::files::{self, run_blocking};
+use aegis_updates_host_database::{CopyStore, StoreNote};
+use aegis_updates_host_os::{files, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::data::procedure::whole_copy_of;
@@ -64,7 +64,11 @@ impl Session<'_> {
         let Some(location) = self.state.location() else {
             return Ok(());
         };
-        let find = move || Store::open(&location.path).ok()?.exposed_copy_of(target);
+        let find = move || {
+            CopyStore::open(&location.path)
+                .ok()?
+                .exposed_copy_of(target)
+        };
         match run_blocking(find).await {
             Some(note) if whole_copy_of(self, target).await?.is_none() => {
                 Err(DataError::unavailable(note.to_string()))

@@ -4,10 +4,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use aegis_updates_host_database::copies::Store;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_database::CopyStore;
+use aegis_updates_host_os::{MutexExt as _, run_blocking, unix_ms};
 use aegis_updates_node::data::procedure;
 
 use super::Protector;
@@ -25,16 +23,16 @@ pub(super) struct CopyUpkeep {
 }
 
 impl CopyUpkeep {
-    pub fn is_known_empty(&self, data_dir: &Path) -> bool {
+    pub(crate) fn is_known_empty(&self, data_dir: &Path) -> bool {
         self.without_copies.locked().as_deref() == Some(data_dir)
     }
 
-    pub fn record_empty(&self, data_dir: Option<PathBuf>) {
+    pub(crate) fn record_empty(&self, data_dir: Option<PathBuf>) {
         *self.without_copies.locked() = data_dir;
     }
 
     /// Checks the store's place once, and deletes the copies that have expired.
-    pub async fn run_pass(&self, protector: &Protector) {
+    pub(crate) async fn run_pass(&self, protector: &Protector) {
         if !self.is_store_checked.load(Ordering::Relaxed)
             && let Ok(Some(session)) = Session::try_begin(protector).await
         {
@@ -69,7 +67,7 @@ async fn move_store(session: &Session<'_>) {
         return;
     };
     let path = location.path.clone();
-    let is_inside = run_blocking(move || Store::open(&path).map(|it| it.is_in_data_dir()));
+    let is_inside = run_blocking(move || CopyStore::open(&path).map(|it| it.is_in_data_dir()));
     // If the daemon's sandbox hides the directory of a database that has run, the helper checks.
     let has_run = session.state.last_launch().is_some();
     if is_inside.await.unwrap_or(has_run) {

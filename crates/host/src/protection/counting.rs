@@ -4,16 +4,10 @@ use std::fs;
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_host_database::adapter::aegis::count::models::{GRAPH, USERS};
-use aegis_updates_host_database::adapter::aegis::count::{
-    Context, KnownItems, OLD_SECRETS, Server,
+use aegis_updates_host_database::aegis::{
+    Context, GRAPH, KnownItems, OLD_SECRETS, Server, Survey, USERS,
 };
-use aegis_updates_host_database::adapter::aegis::survey::Survey;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_os::system::spans;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::{Launch, MutexExt as _, ProcessIdentity, step_span, unix_ms};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Count, Items, Reading};
 use aegis_updates_model::data::reasons::Finding;
@@ -204,7 +198,7 @@ impl Session<'_> {
             unix_ms: unix_ms(),
         };
         let (reading, survey) = adapter
-            .count(&context, spans::step("survey", self.survey()))
+            .count(&context, step_span("survey", self.survey()))
             .await?;
         let items = reading
             .items(GRAPH.name)

@@ -1,6 +1,6 @@
 //! The host's side of the checks after a crash (R24). `data::procedure` decides what they report.
 
-use aegis_updates_host_database::adapter::aegis::survey::exit;
+use aegis_updates_host_database::aegis;
 use aegis_updates_model::data::carry::Run;
 use aegis_updates_model::data::{DataError, Finding};
 use aegis_updates_node::data::procedure;
@@ -39,7 +39,7 @@ pub(crate) struct CrashMonitor<'a> {
 }
 
 impl<'a> CrashMonitor<'a> {
-    pub const fn new(protector: &'a Protector) -> Self {
+    pub(crate) const fn new(protector: &'a Protector) -> Self {
         Self { protector }
     }
 
@@ -49,13 +49,13 @@ impl<'a> CrashMonitor<'a> {
     }
 
     /// Whether the host is watching for a crash, and has not found one.
-    pub fn is_following(&self) -> bool {
+    pub(crate) fn is_following(&self) -> bool {
         matches!(self.watch(), Watch::Following(_))
     }
 
     /// Checks the data if the watched process has exited, and ends the watch after the plan. Returns the
     /// findings until `confirm_reported`.
-    pub async fn run_pass(&self) -> Result<Vec<Finding>, DataError> {
+    pub(crate) async fn run_pass(&self) -> Result<Vec<Finding>, DataError> {
         let applied = self.protector.site.link.applied();
         let is_needed = applied.is_none_or(|it| it.is_plan_active) || self.protector.is_failing();
         let is_due = match self.watch() {
@@ -73,7 +73,7 @@ impl<'a> CrashMonitor<'a> {
         procedure::check_after_crash(&mut session, is_needed).await
     }
 
-    pub async fn confirm_reported(&self, reported: &[Finding]) -> Result<(), DataError> {
+    pub(crate) async fn confirm_reported(&self, reported: &[Finding]) -> Result<(), DataError> {
         let mut session = Session::begin(self.protector).await?;
         procedure::confirm_crash_findings(&mut session, reported).await
     }
@@ -86,7 +86,7 @@ impl Session<'_> {
         let Some(location) = location.filter(|_| self.site.adapter.surveys_files()) else {
             return true;
         };
-        match inspector(&location.path).and_then(|it| exit::has_saved_since(unix_ms, it)) {
+        match inspector(&location.path).and_then(|it| aegis::has_saved_since(unix_ms, it)) {
             Ok(has_saved) => has_saved,
             Err(_) => self.file_job(FileJob::HasSavedSince(unix_ms)).await == Ok(true),
         }

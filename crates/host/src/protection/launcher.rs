@@ -10,11 +10,11 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aegis_updates_host_database::copies::Store;
-use aegis_updates_host_os::storage::files::{io_context, run_blocking};
-use aegis_updates_host_os::storage::job_file::{JobDocument, write};
-use aegis_updates_host_os::storage::{files, json_file};
-use aegis_updates_host_os::system::tools::describe_failure;
+use aegis_updates_host_database::CopyStore;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{
+    JobDocument, describe_failure, files, json_file, run_blocking, write_job_file,
+};
 use aegis_updates_model::data::copy::CopyInfo;
 use aegis_updates_model::data::error::DataError;
 use serde::de::DeserializeOwned;
@@ -90,7 +90,7 @@ impl Helper {
     ) -> Result<Vec<CopyInfo>, DataError> {
         let path = location.path.clone();
         let listed = run_blocking(move || {
-            let store = Store::open(&path).ok();
+            let store = CopyStore::open(&path).ok();
             let store = store.filter(|store| store.unfinished_restore().is_none())?;
             let copies = store.list().ok()?;
             (is_known_empty || !copies.is_empty()).then_some(copies)
@@ -150,7 +150,7 @@ impl Helper {
             // After a power loss, a trial's job file leads to its scratch copy.
             match job {
                 Job::Trial(_) => json_file::write(&path, &JobDocument { content: job })?,
-                _ => write(&path, job)?,
+                _ => write_job_file(&path, job)?,
             }
             Ok(path)
         })

@@ -18,28 +18,28 @@
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
 
-pub mod catalog;
+pub(crate) mod catalog;
 mod copy_notes;
 mod copy_upkeep;
 mod counting;
 mod crashes;
 mod fence;
-pub mod launcher;
+pub(crate) mod launcher;
 mod listener_start;
 mod live_files;
 pub(crate) mod peers;
-pub mod preview;
+pub(crate) mod preview;
 pub(crate) mod reboot;
 mod rehearsal;
 mod replacement;
 mod rollback_forecast;
-pub mod rows;
+pub(crate) mod rows;
 mod runs;
-pub mod secrets;
+pub(crate) mod secrets;
 mod session;
 pub(crate) mod settings;
 mod site;
-mod standby;
+pub(crate) mod standby;
 mod state;
 mod state_file;
 mod trial_jobs;
@@ -47,8 +47,8 @@ mod trial_jobs;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_database::aegis::VAULT_MODEL;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::error::DataError;
@@ -78,9 +78,8 @@ use self::secrets::stop_unit::StopUnit;
 use self::session::Session;
 use self::settings::StartSettings;
 pub use self::site::Site;
-pub use self::standby::{Standby, sources};
+pub use self::standby::Standby;
 use self::state_file::StateFile;
-pub use crate::helper::listener::fence_marker;
 
 /// Returns the losses that the data checks have stored, and not yet passed to the ledger.
 pub async fn stored_losses(helper: &launcher::Helper) -> Vec<LostData> {
@@ -127,7 +126,7 @@ impl Protector {
         }
     }
 
-    pub fn note_failing(&self, is_failing: bool) {
+    pub(crate) fn note_failing(&self, is_failing: bool) {
         self.is_failing.store(is_failing, Ordering::Relaxed);
     }
 
@@ -136,7 +135,8 @@ impl Protector {
     }
 
     /// Runs one step of the data checks, and logs its notes for the operator.
-    pub async fn run(
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) async fn run(
         &self,
         effect: &DataEffect,
         work: Option<&Work>,
@@ -262,12 +262,13 @@ impl Protector {
         Ok(outcome)
     }
 
-    pub fn forecasts(&self) -> Forecasts {
+    pub(crate) fn forecasts(&self) -> Forecasts {
         let state = self.state_file.published();
         state.map(|it| it.forecasts).unwrap_or_default()
     }
 
-    pub fn status(&self) -> DataStatus {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn status(&self) -> DataStatus {
         // This is read first, so that the state has the result of that check.
         let examined = self.probed_binaries.examined();
         let state = self.state_file.published();
@@ -278,7 +279,7 @@ impl Protector {
     }
 
     /// Like `status`, with the losses of replicated writes that the ledger has yet to deliver.
-    pub fn status_with(&self, ledger: &Ledger) -> DataStatus {
+    pub(crate) fn status_with(&self, ledger: &Ledger) -> DataStatus {
         let mut status = self.status();
         for observation in &ledger.outbox {
             if let Report::Noticed(Notice::DataLost(loss)) = &observation.report
@@ -293,14 +294,14 @@ impl Protector {
 
     /// Whether this binary must be installed without execute permission (the start lock), because
     /// files have to be copied or restored first. If that is unknown, it must.
-    pub async fn delays_start_of(&self, binary: Digest) -> bool {
+    pub(crate) async fn delays_start_of(&self, binary: Digest) -> bool {
         let state = state::State::load(&self.site.helper).await;
         state.map_or(true, |it| it.records.delays_start_of(binary))
     }
 
     /// Copies and restores data while the database is down. `copy` is the copy that `--back-up-data`
     /// requests, and `is_rollback` restores such a copy of this binary. Safe to repeat.
-    pub async fn before_start(
+    pub(crate) async fn before_start(
         &self,
         binary: Digest,
         copy: Option<&DataCopy>,
@@ -326,7 +327,7 @@ impl Protector {
     }
 
     /// Checks that a `--back-up-data` copy fits, and also the files that its restore would replace.
-    pub async fn check_whole_copy(&self) -> Result<(), Failure> {
+    pub(crate) async fn check_whole_copy(&self) -> Result<(), Failure> {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         session
             .state
@@ -338,7 +339,8 @@ impl Protector {
     }
 
     /// Whether such a copy must be restored before this binary starts. If that is unknown, it must.
-    pub async fn has_whole_copy(&self, binary: Digest) -> bool {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) async fn has_whole_copy(&self, binary: Digest) -> bool {
         let copy = async {
             let mut session = Session::new(self, self.state_file.lock().await?);
             procedure::whole_copy_of(&mut session, binary).await
@@ -347,7 +349,7 @@ impl Protector {
         self.site.data_dir.is_some() && !matches!(copy.await, Ok(None))
     }
 
-    pub async fn retire_whole_copies(&self, good: Digest) -> Result<(), Failure> {
+    pub(crate) async fn retire_whole_copies(&self, good: Digest) -> Result<(), Failure> {
         if self.site.data_dir.is_none() {
             return Ok(());
         }
@@ -357,13 +359,13 @@ impl Protector {
     }
 
     /// Drops the restart in progress, because a database backup is about to replace all data.
-    pub async fn abandon_restart(&self) -> Result<(), Failure> {
+    pub(crate) async fn abandon_restart(&self) -> Result<(), Failure> {
         let abandon = async { procedure::abandon(&mut Session::begin(self).await?).await };
         abandon.await.map_err(|why| Objection::Failed(why).into())
     }
 
     /// Called every second. Deletes the copies that have expired.
-    pub async fn maintain(&self) {
+    pub(crate) async fn maintain(&self) {
         self.copy_upkeep.run_pass(self).await;
     }
 }

@@ -5,13 +5,9 @@ use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_os::process::idle::is_computing;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::process::tcp::{self, StateFlags};
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_os::tcp::StateFlags;
+use aegis_updates_host_os::{Launch, is_computing, is_local_address, proc, run_blocking, tcp};
 use aegis_updates_model::data::error::DataError;
 use futures_util::future::try_join_all;
 use tokio::net::{TcpStream, lookup_host};
@@ -78,7 +74,7 @@ pub(crate) async fn local_settings(
     // The daemon's own requests are recognized by their source address on the loopback interface.
     let refuses_clients = (bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED)
         && database.ip() == database.ip().to_canonical()
-        && is_local(database.ip());
+        && is_local_address(database.ip());
     Ok(ListenerSettings {
         database,
         bind,

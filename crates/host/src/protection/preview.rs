@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::Adapter;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use tokio::sync::Mutex;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host_os::is_local_address;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::Finding;
@@ -20,7 +20,10 @@ use super::site::Site;
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the last part of an operator's drain.
-pub async fn prepare(protector: &Protector, time_limit: Millis) -> Result<EffectOutput, Failure> {
+pub(crate) async fn prepare(
+    protector: &Protector,
+    time_limit: Millis,
+) -> Result<EffectOutput, Failure> {
     let prepared = timeout(time_limit.as_duration(), export(protector)).await;
     let timed_out = |_| Err(DataError::failed(format!("timed out after {time_limit}")));
     prepared.unwrap_or_else(timed_out).map_err(|why| {
@@ -68,7 +71,7 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
 async fn nodes_on_this_host(site: &Site) -> Vec<String> {
     let lookups = site.link.peers().into_iter().map(|peer| async move {
         let address = timeout(RESOLVE_TIMEOUT, resolve_one(&peer.address)).await;
-        is_local(address.ok()?.ok()?.ip()).then_some(peer.name)
+        is_local_address(address.ok()?.ok()?.ip()).then_some(peer.name)
     });
     join_all(lookups).await.into_iter().flatten().collect()
 }

@@ -4,10 +4,9 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::Aegis;
-use aegis_updates_host_database::adapter::aegis::count::models::USERS;
-use aegis_updates_host_database::adapter::aegis::vault::{self, VAULT_MODEL};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_database::aegis;
+use aegis_updates_host_database::aegis::{Aegis, USERS, VAULT_MODEL};
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
@@ -41,7 +40,7 @@ pub struct LastRehearsal {
 
 impl LastRehearsal {
     /// Returns the result if it was an update's rehearsal.
-    pub fn result(&self) -> Option<String> {
+    pub(crate) fn result(&self) -> Option<String> {
         self.result.locked().clone()
     }
 }
@@ -50,7 +49,7 @@ impl LastRehearsal {
 /// because a plan can wait days for its window, and a rollback can come later still.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Forecasts {
+pub(crate) struct Forecasts {
     restart_ms: Option<u64>,
     /// The real time of the last planned restart.
     measured_ms: Option<u64>,
@@ -65,11 +64,11 @@ impl Forecasts {
     }
 
     /// Returns the forecast, if the rehearsal has timed a restart.
-    pub const fn restart_ms(&self) -> Option<u64> {
+    pub(crate) const fn restart_ms(&self) -> Option<u64> {
         self.restart_ms
     }
 
-    pub const fn expected_restart_ms(&self) -> Option<u64> {
+    pub(crate) const fn expected_restart_ms(&self) -> Option<u64> {
         self.expected_ms
     }
 
@@ -84,11 +83,11 @@ impl Forecasts {
         self.rollback.add_restart(took);
     }
 
-    pub fn rollback_rehearsal_ms(&self) -> Option<u64> {
+    pub(crate) fn rollback_rehearsal_ms(&self) -> Option<u64> {
         self.rollback.rehearsal_ms()
     }
 
-    pub fn rollback_restart_ms(&self) -> Option<u64> {
+    pub(crate) fn rollback_restart_ms(&self) -> Option<u64> {
         self.rollback.restart_ms()
     }
 }
@@ -108,7 +107,7 @@ pub(super) struct Observations {
 }
 
 impl Observations {
-    pub fn add_count(&mut self, reading: &Reading, took: Duration) {
+    pub(crate) fn add_count(&mut self, reading: &Reading, took: Duration) {
         self.count.get_or_insert(took);
         let secrets = reading
             .items(VAULT_MODEL)
@@ -116,7 +115,7 @@ impl Observations {
         self.secrets = secrets.copied().unwrap_or(0);
     }
 
-    pub fn add_trial(
+    pub(crate) fn add_trial(
         &mut self,
         task: &DataTask,
         trial: &Trial,
@@ -204,7 +203,7 @@ impl Session<'_> {
 
     async fn vault_file_bytes(&self) -> Option<u64> {
         let path = self.state.location()?.path;
-        if let Ok(bytes) = inspector(&path).and_then(vault::file_bytes) {
+        if let Ok(bytes) = inspector(&path).and_then(aegis::file_bytes) {
             return bytes;
         }
         // The daemon's sandbox hides the directory.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{DataError, LostData};
 use aegis_updates_model::fleet::observation::Database;
@@ -42,7 +42,7 @@ pub struct ProbedBinaries {
 }
 
 impl ProbedBinaries {
-    pub fn record(&self, database: &Database) {
+    pub(crate) fn record(&self, database: &Database) {
         let running = database.digest.filter(|_| database.healthy);
         *self.last.locked() = running.map(|running| Binaries {
             running,
@@ -72,7 +72,7 @@ pub(crate) struct ReplacementMonitor<'a> {
 }
 
 impl<'a> ReplacementMonitor<'a> {
-    pub const fn new(protector: &'a Protector) -> Self {
+    pub(crate) const fn new(protector: &'a Protector) -> Self {
         Self {
             protector,
             next: None,
@@ -97,20 +97,20 @@ impl<'a> ReplacementMonitor<'a> {
 
     /// Returns the losses to report, until `confirm_reported`. A report would pause a plan, so they
     /// wait for its end.
-    pub fn losses(&self) -> Vec<LostData> {
+    pub(crate) fn losses(&self) -> Vec<LostData> {
         let applied = self.protector.site.link.applied();
         let state = self.protector.state_file.published();
         let state = state.filter(|_| applied.is_some_and(|it| !it.is_plan_active));
         state.map_or_else(Vec::new, |it| it.records.overwritten().to_vec())
     }
 
-    pub async fn confirm_reported(&self, reported: &[LostData]) -> Result<(), DataError> {
+    pub(crate) async fn confirm_reported(&self, reported: &[LostData]) -> Result<(), DataError> {
         let mut session = Session::begin(self.protector).await?;
         procedure::confirm_overwritten(&mut session, reported).await
     }
 
     /// Runs the check if it is due.
-    pub async fn run_pass(&mut self) -> Result<(), DataError> {
+    pub(crate) async fn run_pass(&mut self) -> Result<(), DataError> {
         let probes = &self.protector.probed_binaries;
         let Some((probed, binaries)) = probes.get().zip(self.binaries()) else {
             return Ok(());

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::iter::once;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::count::RowCounter;
-use aegis_updates_host_database::adapter::{Aegis, Peer};
+use aegis_updates_host_database::Peer;
+use aegis_updates_host_database::aegis::{Aegis, RowCounter};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
 use aegis_updates_node::data::row_gaps::{Comparison, RowGaps, Tables};
@@ -122,8 +122,8 @@ mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
-    use aegis_updates_host_database::adapter::RejoinEvidence;
-    use aegis_updates_host_database::adapter::aegis::AegisSettings;
+    use aegis_updates_host_database::RejoinEvidence;
+    use aegis_updates_host_database::aegis::AegisSettings;
     use axum::Json;
     use axum::http::StatusCode;
     use axum::routing::{get, post};

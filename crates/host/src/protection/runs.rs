@@ -1,18 +1,15 @@
 //! Converts between this host's processes and the `Run` that the records store for one.
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::{BootClock, ProcessIdentity, proc, since_boot_ms, unix_ms};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::{Carry, Run};
 
 fn current_boot() -> Option<Digest> {
-    Some(boot_clock::BootClock::read().ok()?.now().boot)
+    Some(BootClock::read().ok()?.now().boot)
 }
 
 pub(super) fn run_of(process: ProcessIdentity) -> Option<Run> {
-    let age_ms = boot_clock::now_ms().saturating_sub(proc::start_ms(process.pid)?);
+    let age_ms = since_boot_ms().saturating_sub(proc::start_ms(process.pid)?);
     Some(Run {
         id: (process.pid, process.start_ticks),
         started_unix_ms: unix_ms().saturating_sub(age_ms),

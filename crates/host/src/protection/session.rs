@@ -16,11 +16,8 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use aegis_updates_host_database::copies::Store;
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::spans;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_database::CopyStore;
+use aegis_updates_host_os::{run_blocking, start_lock, step_span, unix_ms};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
@@ -67,12 +64,12 @@ pub(super) struct Session<'a> {
 
 impl<'a> Session<'a> {
     /// Waits for the running step to end, and then adopts any export that a shutdown has left.
-    pub async fn begin(protector: &'a Protector) -> Result<Self, DataError> {
+    pub(crate) async fn begin(protector: &'a Protector) -> Result<Self, DataError> {
         Self::adopting(protector, protector.state_file.lock().await?).await
     }
 
     /// Like `begin`, but returns `None` while another step is running.
-    pub async fn try_begin(protector: &'a Protector) -> Result<Option<Self>, DataError> {
+    pub(crate) async fn try_begin(protector: &'a Protector) -> Result<Option<Self>, DataError> {
         match protector.state_file.try_lock().await? {
             Some(state) => Self::adopting(protector, state).await.map(Some),
             None => Ok(None),
@@ -88,7 +85,7 @@ impl<'a> Session<'a> {
     }
 
     /// Returns a session for a query, which must change nothing.
-    pub fn new(protector: &'a Protector, state: StateGuard<'a>) -> Self {
+    pub(crate) fn new(protector: &'a Protector, state: StateGuard<'a>) -> Self {
         Self {
             protector,
             site: &protector.site,
@@ -157,7 +154,7 @@ impl DataHost for Session<'_> {
 
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, DataError> {
         let began = Instant::now();
-        let reading = spans::step("count", self.count_and_probe(sampling)).await?;
+        let reading = step_span("count", self.count_and_probe(sampling)).await?;
         self.observations.add_count(&reading, began.elapsed());
         Ok(reading)
     }
@@ -199,11 +196,11 @@ impl DataHost for Session<'_> {
     }
 
     async fn export(&mut self, mode: ExportMode) -> Result<Exported, DataError> {
-        spans::step("export", self.protector.secrets.export(&self.state, mode)).await
+        step_span("export", self.protector.secrets.export(&self.state, mode)).await
     }
 
     async fn import(&mut self, parts: Export) -> Result<Export, DataError> {
-        spans::step("import", self.protector.secrets.import(&self.state, parts)).await
+        step_span("import", self.protector.secrets.import(&self.state, parts)).await
     }
 
     async fn delete_export(&mut self) -> Result<(), DataError> {
@@ -228,7 +225,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn shut_out_clients(&mut self) -> Result<(), DataError> {
-        spans::step("fence", self.protector.fence.hold(&mut self.state)).await
+        step_span("fence", self.protector.fence.hold(&mut self.state)).await
     }
 
     fn has_given_up(&self) -> bool {
@@ -241,7 +238,7 @@ impl DataHost for Session<'_> {
 
     async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, DataError> {
         let began = Instant::now();
-        let outcome = spans::step("trial", self.run_trial(task, trial, None)).await?;
+        let outcome = step_span("trial", self.run_trial(task, trial, None)).await?;
         self.observations
             .add_trial(task, trial, &outcome, began.elapsed());
         Ok(outcome)
@@ -266,7 +263,7 @@ impl DataHost for Session<'_> {
                 is_background: self.is_rehearsal,
             };
             let began = Instant::now();
-            let exported = spans::step("convert", self.site.helper.run(job)).await;
+            let exported = step_span("convert", self.site.helper.run(job)).await;
             self.observations.conversion = began.elapsed();
             return exported;
         };
@@ -300,13 +297,13 @@ impl DataHost for Session<'_> {
     }
 
     async fn check_room(&mut self, copies: u64) -> Result<(), DataError> {
-        spans::step("check_room", self.file_job(FileJob::CheckRoom { copies })).await
+        step_span("check_room", self.file_job(FileJob::CheckRoom { copies })).await
     }
 
     async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), DataError> {
         self.protector.copy_upkeep.record_empty(None);
         let (id, binary) = (id.clone(), Some(binary));
-        spans::step("copy", self.file_job(FileJob::Save { id, kind, binary })).await
+        step_span("copy", self.file_job(FileJob::Save { id, kind, binary })).await
     }
 
     async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, DataError> {
@@ -321,7 +318,7 @@ impl DataHost for Session<'_> {
         // Most directories have no such file, and seeing that needs no root helper.
         let has_none = run_blocking(move || match source {
             Files::Live => scope.is_absent_from(&path),
-            Files::Copy(copy) => Store::open(&path).is_ok_and(|store| {
+            Files::Copy(copy) => CopyStore::open(&path).is_ok_and(|store| {
                 let saved = store.files_of(&copy);
                 saved.is_ok_and(|it| scope.is_absent_from(&it.directory))
             }),
@@ -350,10 +347,10 @@ impl DataHost for Session<'_> {
         let install = self.site.install.clone();
         run_blocking(move || start_lock::lock(&install)).await?;
         let (copy, models) = (copy.clone(), models.cloned());
-        spans::step("restore", self.file_job(FileJob::Restore { copy, models })).await
+        step_span("restore", self.file_job(FileJob::Restore { copy, models })).await
     }
 
     async fn delete(&mut self, copy: &CopyId) -> Result<(), DataError> {
-        spans::step("delete_copy", self.file_job(FileJob::Delete(copy.clone()))).await
+        step_span("delete_copy", self.file_job(FileJob::Delete(copy.clone()))).await
     }
 }

@@ -3,11 +3,9 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::Adapter;
 use aegis_updates_host_managers::ProcessManager;
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::digests::DigestCache;
+use aegis_updates_host_os::{DigestCache, Install, Launch};
 
 use super::launcher::Helper;
 use crate::availability::moved_clients::strands_writes;
@@ -18,7 +16,7 @@ use crate::helper::listener::Control;
 
 /// Reads how the built-in supervisor would start the database now. Returns `None` under any other
 /// process manager. Blocking.
-pub type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;
+pub(crate) type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;
 
 /// One node's configuration and handles. All parts of a `Protector` share it, and none changes it.
 pub struct Site {

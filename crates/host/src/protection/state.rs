@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::{Launch, json_file, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::error::{DataError, WrongState};
@@ -26,7 +24,7 @@ const LAUNCHES_KEPT: usize = 4;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct State {
+pub(crate) struct State {
     pub records: Records,
     /// The watch's coverage, fixed for one planned restart. It is set before the listener is held, and
     /// stays set after the release, until the replay has ended.
@@ -52,7 +50,7 @@ pub struct State {
 /// How a node's writes are protected: the settings to start a listener with, and the baseline for
 /// finding missed rows. It does not imply that a listener is running or held.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Coverage {
+pub(crate) struct Coverage {
     pub listener: crate::helper::listener::ListenerSettings,
     /// By how many rows each table differed from each peer's when the watch began.
     pub row_gaps: RowGaps,
@@ -96,13 +94,13 @@ struct OldRestart {
 }
 
 impl State {
-    pub async fn load(helper: &Helper) -> Result<Self, DataError> {
+    pub(crate) async fn load(helper: &Helper) -> Result<Self, DataError> {
         let path = helper.directory.join(FILE);
         let stored = run_blocking(move || json_file::read::<Stored>(&path)).await?;
         Ok(stored.map(Stored::migrate).transpose()?.unwrap_or_default())
     }
 
-    pub async fn save(&self, helper: &Helper) -> Result<(), DataError> {
+    pub(crate) async fn save(&self, helper: &Helper) -> Result<(), DataError> {
         let (helper, state) = (helper.clone(), self.clone());
         let saved = run_blocking(move || {
             helper.create_directory()?;
@@ -111,16 +109,16 @@ impl State {
         Ok(saved.await?)
     }
 
-    pub fn launch_of(&self, binary: Digest) -> Option<&Launch> {
+    pub(crate) fn launch_of(&self, binary: Digest) -> Option<&Launch> {
         let mut launches = self.launches.iter();
         launches.find_map(|(known, launch)| (*known == binary).then_some(launch))
     }
 
-    pub fn last_launch(&self) -> Option<&Launch> {
+    pub(crate) fn last_launch(&self) -> Option<&Launch> {
         Some(&self.launches.last()?.1)
     }
 
-    pub fn record_launch(&mut self, binary: Digest, launch: Launch) {
+    pub(crate) fn record_launch(&mut self, binary: Digest, launch: Launch) {
         self.launches.retain(|(known, _)| *known != binary);
         self.launches.push((binary, launch));
         let surplus = self.launches.len().saturating_sub(LAUNCHES_KEPT);

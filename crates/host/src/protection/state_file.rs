@@ -4,10 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 
 use aegis_updates_host_managers::RunningProcess;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{Launch, MutexExt as _, ProcessIdentity, run_blocking};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::data::host::Process;
 use tokio::sync::{Mutex, MutexGuard};
@@ -36,7 +33,7 @@ pub(super) struct StateGuard<'a> {
 }
 
 impl StateFile {
-    pub fn new(site: Arc<Site>) -> Self {
+    pub(crate) fn new(site: Arc<Site>) -> Self {
         Self {
             site,
             lock: Mutex::default(),
@@ -44,12 +41,12 @@ impl StateFile {
         }
     }
 
-    pub async fn lock(&self) -> Result<StateGuard<'_>, DataError> {
+    pub(crate) async fn lock(&self) -> Result<StateGuard<'_>, DataError> {
         self.load(self.lock.lock().await).await
     }
 
     /// Returns `None` while a step is running.
-    pub async fn try_lock(&self) -> Result<Option<StateGuard<'_>>, DataError> {
+    pub(crate) async fn try_lock(&self) -> Result<Option<StateGuard<'_>>, DataError> {
         match self.lock.try_lock() {
             Ok(lock) => self.load(lock).await.map(Some),
             Err(_) => Ok(None),
@@ -57,7 +54,7 @@ impl StateFile {
     }
 
     /// Returns the stored state without waiting for a step, or `None` until it has been read.
-    pub fn published(&self) -> Option<Arc<State>> {
+    pub(crate) fn published(&self) -> Option<Arc<State>> {
         self.published.locked().clone()
     }
 
@@ -80,21 +77,21 @@ impl StateFile {
 }
 
 impl StateGuard<'_> {
-    pub fn stored(&self) -> &State {
+    pub(crate) fn stored(&self) -> &State {
         &self.stored
     }
 
-    pub const fn running(&self) -> Option<ProcessIdentity> {
+    pub(crate) const fn running(&self) -> Option<ProcessIdentity> {
         self.running
     }
 
     /// Returns where the data is, if that is known.
-    pub fn location(&self) -> Option<Location> {
+    pub(crate) fn location(&self) -> Option<Location> {
         self.file.site.location_of(self.last_launch())
     }
 
     /// Writes the state if it has changed.
-    pub async fn persist(&mut self) -> Result<(), DataError> {
+    pub(crate) async fn persist(&mut self) -> Result<(), DataError> {
         if self.state != *self.stored {
             self.state.save(&self.file.site.helper).await?;
             self.stored = self.file.publish(&self.state);
@@ -103,7 +100,7 @@ impl StateGuard<'_> {
     }
 
     /// Finds the database's process, and stores the settings with which it was started.
-    pub async fn observe_process(&mut self) -> Result<Process, DataError> {
+    pub(crate) async fn observe_process(&mut self) -> Result<Process, DataError> {
         let site = &self.file.site;
         let running = RunningProcess::find(&*site.process, &site.digests).await;
         let running = running.map_err(|error| DataError::failed(error.to_string()))?;

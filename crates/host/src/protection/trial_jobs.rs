@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::run_blocking;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::task::DataTask;

@@ -10,13 +10,11 @@ pub(crate) mod replace;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_os::installation::install::resolve;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::job_file::{self, JobDocument};
-use aegis_updates_host_os::storage::{files, json_file};
-use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_managers::{DetectedManager, detect_manager};
+use aegis_updates_host_os::{
+    JobDocument, ProcessIdentity, files, json_file, proc, resolve_install_path, since_boot_ms,
+    write_job_file,
+};
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::forecast::HostCaution;
 use aegis_updates_node::shared_binary::Sharer;
@@ -49,17 +47,17 @@ impl Neighbor {
     pub(crate) fn publish(&self, sharer: Sharer) -> Result<(), files::Error> {
         let report = Report {
             daemon: ProcessIdentity::from_pid(std::process::id()),
-            boot_ms: boot_clock::now_ms(),
+            boot_ms: since_boot_ms(),
             sharer,
         };
-        job_file::write(&self.report_path, report)
+        write_job_file(&self.report_path, report)
     }
 
     /// Returns `None` unless the daemon is running and has reported recently.
     pub(crate) fn report(&self) -> Option<Sharer> {
         let report = json_file::read::<JobDocument<Report>>(&self.report_path);
         let report = report.ok()??.content;
-        let age_ms = boot_clock::now_ms().checked_sub(report.boot_ms)?;
+        let age_ms = since_boot_ms().checked_sub(report.boot_ms)?;
         (age_ms < REPORT_AGE_MAX_MS && report.daemon?.is_running()).then_some(report.sharer)
     }
 }
@@ -75,7 +73,7 @@ pub(crate) struct Server<'a> {
 pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Server<'a>> {
     let (members, departed): (Vec<_>, Vec<_>) = neighbors.iter().partition(|it| it.is_member);
     let paths = departed.iter().map(|it| it.install_path.as_path());
-    let paths: Vec<_> = paths.chain([shared]).map(resolve).collect();
+    let paths: Vec<_> = paths.chain([shared]).map(resolve_install_path).collect();
     let describe = |pid| {
         let port = proc::listens_elsewhere(pid, 0)?;
         let listens_on = |own| proc::listens_elsewhere(pid, own).is_none();

@@ -3,7 +3,7 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::data::error::DataError;

@@ -8,12 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::storage::copy::copy_contents;
-use aegis_updates_host_os::storage::digests::{FileIdentity, digest_with_identity};
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::session::{Owner, as_user};
-use aegis_updates_host_os::system::tools::describe_failure;
-use aegis_updates_host_release::binary::install::attributes;
+use aegis_updates_host_os::{
+    FileIdentity, Owner, as_user, copy_contents, describe_failure, digest_with_identity, files,
+};
+use aegis_updates_host_release::preserve_attributes;
 use aegis_updates_model::base::digest::Digest;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
@@ -144,7 +142,7 @@ impl Replacement {
         // The next start may depend on these, so the replacement fails if it cannot keep them.
         let has_rights = has("security.capability") || has("system.posix_acl_access");
         if user.is_root() || user.as_raw() == metadata.uid() || has_rights {
-            attributes::preserve(&old, &new, &self.path).map_err(io::Error::other)?;
+            preserve_attributes(&old, &new, &self.path).map_err(io::Error::other)?;
         } else {
             // The directory's owner cannot give a file away.
             fchown(&new, None, Some(metadata.gid()))?;

@@ -11,12 +11,10 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use aegis_updates_host_managers::StopSignal;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{Error, io_context};
-use aegis_updates_host_os::storage::{files, guarded};
-use aegis_updates_host_os::system::session;
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::{
+    Launch, ProcessIdentity, guarded, proc, run_blocking, set_new_session, spawn_session,
+};
 use rustix::fs::{Access, OFlags};
 use rustix::process::{Pid, Signal, WaitOptions, pidfd_send_signal, waitpid};
 use tokio::process::{Child, Command};
@@ -61,18 +59,18 @@ impl DatabaseProcess {
     ) -> Result<Self, Error> {
         let error_context = |operation| io_context(operation, program);
         let path = log.to_owned();
-        let log = files::run_blocking(move || log::open(&path)).await?;
+        let log = run_blocking(move || log::open(&path)).await?;
         // `spawn` returns the same error for a missing binary and a missing directory.
         let path = launch.working_dir.clone();
         let pin = move || path.metadata().and(guarded::pin(&path, Access::EXEC_OK));
-        let working_dir = files::run_blocking(pin).await.map_err(io_context(
+        let working_dir = run_blocking(pin).await.map_err(io_context(
             "enter the working directory",
             &launch.working_dir,
         ))?;
         // Another user cannot enter that directory, but can run an open file.
         let is_other_user = launch.owner.as_ref().is_some_and(|it| it.user != 0);
         let path = (is_private && is_other_user).then(|| program.to_owned());
-        let opened = files::run_blocking(move || path.map(|it| open_for_all(&it)).transpose());
+        let opened = run_blocking(move || path.map(|it| open_for_all(&it)).transpose());
         let opened = opened.await.map_err(error_context("open"))?;
         let mut command = match &opened {
             Some(file) => Command::new(format!("/proc/self/fd/{}", file.as_raw_fd())),
@@ -91,8 +89,8 @@ impl DatabaseProcess {
             )
             .stderr(log)
             .kill_on_drop(false);
-        session::set_new_session(&mut command, launch.limits, launch.owner.as_ref());
-        let child = session::spawn(&mut command)
+        set_new_session(&mut command, launch.limits, launch.owner.as_ref());
+        let child = spawn_session(&mut command)
             .await
             .map_err(error_context("start"))?;
         Self::from_child(child).map_err(error_context("watch"))

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::json_file;
 use serde::{Deserialize, Serialize};
 
 use super::SupervisorSettings;
@@ -41,7 +41,7 @@ fn recorded(settings: &SupervisorSettings) -> Option<DataLocation> {
 }
 
 /// Records the location of a running database's data, if it is not recorded yet.
-pub fn record(settings: &SupervisorSettings) {
+pub(crate) fn record(settings: &SupervisorSettings) {
     let current = settings
         .database_dir
         .as_deref()
@@ -56,7 +56,7 @@ pub fn record(settings: &SupervisorSettings) {
 
 /// Explains why the database must not start, if its data directory has disappeared or is no longer
 /// on its own file system.
-pub fn missing_data(settings: &SupervisorSettings) -> Option<String> {
+pub(crate) fn missing_data(settings: &SupervisorSettings) -> Option<String> {
     let before = recorded(settings)?;
     let directory = settings
         .database_dir

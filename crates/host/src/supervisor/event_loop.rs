@@ -9,13 +9,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::digests::DigestCache;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::Error;
+use aegis_updates_host_os::files::Error;
+use aegis_updates_host_os::{
+    DigestCache, Launch, ProcessIdentity, files, proc, run_blocking, start_lock,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::host_machine::LaunchConfig;
 use anyhow::bail;
@@ -87,7 +84,7 @@ impl SupervisorLoop {
         load_adapter: AdapterLoader,
     ) -> Result<Self, Error> {
         let settings_copy = settings.clone();
-        let mut state = files::run_blocking(move || SupervisorState::load(&settings_copy)).await?;
+        let mut state = run_blocking(move || SupervisorState::load(&settings_copy)).await?;
         let database = state
             .database
             .and_then(|identity| DatabaseProcess::adopt(identity).ok());
@@ -166,14 +163,14 @@ impl SupervisorLoop {
     async fn record_data_location(&self) {
         if self.database.is_some() {
             let settings = self.settings.clone();
-            files::run_blocking(move || data_guard::record(&settings)).await;
+            run_blocking(move || data_guard::record(&settings)).await;
         }
     }
 
     /// The signal may have been configured after the database started.
     async fn reload_stop_signal(&mut self) {
         let load_settings = Arc::clone(&self.load_settings);
-        if let Ok(settings) = files::run_blocking(move || load_settings()).await {
+        if let Ok(settings) = run_blocking(move || load_settings()).await {
             self.settings.stop_signal = settings.stop_signal;
         }
     }
@@ -201,7 +198,7 @@ impl SupervisorLoop {
                 let outcome = if self.database.as_ref().is_some_and(is_stopping) {
                     Outcome::StillStopping
                 } else {
-                    self.reexec_path = files::run_blocking(reexec::replaced_executable).await;
+                    self.reexec_path = run_blocking(reexec::replaced_executable).await;
                     Outcome::Done
                 };
                 self.send_reply(reply, outcome);
@@ -249,7 +246,7 @@ impl SupervisorLoop {
         }
         let load_settings = Arc::clone(&self.load_settings);
         let identity = self.database.as_ref().map(|database| database.identity);
-        let comparison_task = files::run_blocking(move || {
+        let comparison_task = run_blocking(move || {
             let settings = load_settings()?;
             let running = identity.and_then(|identity| Launch::from_pid(identity.pid));
             anyhow::Ok(running.and_then(|running| running.describe_difference(&settings.launch())))
@@ -386,10 +383,8 @@ impl SupervisorLoop {
     async fn select_binary(&self, is_requested: bool) -> anyhow::Result<AllowedBinary> {
         let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
         let (expected, last) = (self.expected_digest, self.state.last_binary);
-        files::run_blocking(move || {
-            selection::select(&settings, &digests, expected, is_requested, last)
-        })
-        .await
+        run_blocking(move || selection::select(&settings, &digests, expected, is_requested, last))
+            .await
     }
 
     /// Chooses the launch settings. A plan's start reloads the configuration. A rollback or an
@@ -408,7 +403,7 @@ impl SupervisorLoop {
             return previous.clone();
         }
         let load_settings = Arc::clone(&self.load_settings);
-        match files::run_blocking(move || load_settings()).await {
+        match run_blocking(move || load_settings()).await {
             Ok(settings) => self.settings = settings,
             Err(why) => {
                 tracing::error!(why = %format!("{why:#}"), "failed to reload the configuration; using the previous settings")
@@ -439,7 +434,7 @@ impl SupervisorLoop {
         let database = DatabaseProcess::start(&program.path, is_private, &launch, log).await;
         let database = database.inspect_err(|_| self.state.last_binary = earlier)?;
         let (digests, pid) = (Arc::clone(&self.digests), database.identity.pid);
-        let running_digest = files::run_blocking(move || {
+        let running_digest = run_blocking(move || {
             proc::open_executable(pid).and_then(|file| digests.hash_file(&file))
         });
         // If the file was replaced between the check and the start, an unverified binary is
@@ -473,7 +468,7 @@ impl SupervisorLoop {
             logs_kept,
             ..
         } = self.settings.clone();
-        let rotated = files::run_blocking(move || log::rotate(&log, log_size_max, logs_kept)).await;
+        let rotated = run_blocking(move || log::rotate(&log, log_size_max, logs_kept)).await;
         let problem = rotated.err().map(files::describe);
         if let Some(problem) = problem.as_ref().filter(|_| problem != self.log_problem) {
             tracing::warn!(problem, "failed to rotate the database log");

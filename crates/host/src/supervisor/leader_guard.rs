@@ -7,10 +7,8 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use aegis_updates_host_database::adapter::{Adapter, Peer};
-use aegis_updates_host_os::storage::files::{self, run_blocking};
-use aegis_updates_host_os::storage::json_file;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_database::{Adapter, Peer};
+use aegis_updates_host_os::{files, json_file, run_blocking, shell_quote};
 use aegis_updates_node::host_machine::{HealthProbe, Process};
 use aegis_updates_node::restart_guard::{must_hold, successor};
 use anyhow::Context as _;

@@ -6,8 +6,8 @@ use std::io::{self, Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::files::{self, Error, io_context};
-use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::{files, guarded};
 use rustix::fs::OFlags;
 
 const DEV_NULL: &str = "/dev/null";

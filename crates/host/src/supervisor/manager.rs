@@ -11,14 +11,13 @@ use std::sync::Mutex as Memory;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates_host_managers::failure::{FAILURE_LOG_LINES, format_failure};
-use aegis_updates_host_managers::{Error, ProcessManager};
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::digests::KnownDigest;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_managers::{
+    FAILURE_LOG_LINES, ManagerError, ProcessManager, format_failure,
+};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{
+    KnownDigest, MutexExt as _, ProcessIdentity, files, proc, run_blocking,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::host_machine::{LaunchConfig, ManagerStatus};
 use futures_util::future::BoxFuture;
@@ -59,7 +58,7 @@ pub struct BuiltinManager {
 
 impl ProcessManager for BuiltinManager {
     /// Falls back to the supervisor's state file and `/proc` if the supervisor does not respond.
-    fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, Error>> {
+    fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, ManagerError>> {
         Box::pin(async move {
             match self.status().await {
                 Ok(status) => Ok(status.database),
@@ -72,13 +71,13 @@ impl ProcessManager for BuiltinManager {
         true
     }
 
-    fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), Error>> {
+    fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async { Ok(()) })
     }
 
     /// Ignores `stays_down`, because the supervisor always waits for a start request or for its own
     /// timeout.
-    fn stop(&self, timeout: Duration, _: bool) -> BoxFuture<'_, Result<(), Error>> {
+    fn stop(&self, timeout: Duration, _: bool) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
             // The supervisor responds when `timeout` expires. The margin allows for a busy host.
@@ -92,7 +91,7 @@ impl ProcessManager for BuiltinManager {
         Box::pin(async move { self.status().await.is_ok_and(|status| status.stopping) })
     }
 
-    fn forget_overdue_stop(&self, _stays_down: bool) -> BoxFuture<'_, Result<(), Error>> {
+    fn forget_overdue_stop(&self, _stays_down: bool) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async move {
             self.call(&Request::ForgetStop, STATUS_TIMEOUT)
                 .await
@@ -108,7 +107,7 @@ impl ProcessManager for BuiltinManager {
         &self,
         expected: Digest,
         launch_config: LaunchConfig,
-    ) -> BoxFuture<'_, Result<ProcessIdentity, Error>> {
+    ) -> BoxFuture<'_, Result<ProcessIdentity, ManagerError>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
             let reply = self
@@ -119,7 +118,7 @@ impl ProcessManager for BuiltinManager {
                 .await?;
             // A start request has no stop timeout to report.
             let status = into_result(reply, Duration::ZERO)?;
-            status.database.ok_or_else(|| Error::StartFailed {
+            status.database.ok_or_else(|| ManagerError::StartFailed {
                 why: format!(
                     "the process exited immediately; see {}",
                     self.settings.log.display()
@@ -128,10 +127,10 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
-    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
+    fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async move {
             match self.status().await {
-                Err(Error::NoSupervisor { source, .. }) if is_gone(&source) => {}
+                Err(ManagerError::NoSupervisor { source, .. }) if is_gone(&source) => {}
                 // A supervisor exists, even if it is slow to respond. It still holds its lock, so a
                 // second one would exit immediately.
                 Ok(_) => {
@@ -147,18 +146,18 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
-    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>> {
+    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, ManagerError>> {
         let path = self.settings.log.clone();
         Box::pin(async move {
             let process = self.find_process().await.ok().flatten();
-            files::run_blocking(move || {
+            run_blocking(move || {
                 let current = match process {
                     Some(process) => log::current_path(&path, process.pid),
                     None => Ok(path.clone()),
                 };
                 current
                     .and_then(|current| log::tail(&current, lines))
-                    .map_err(|error| Error::Manager {
+                    .map_err(|error| ManagerError::Manager {
                         manager: "built-in supervisor".to_owned(),
                         why: format!("failed to read {}: {error}", path.display()),
                     })
@@ -270,13 +269,15 @@ impl BuiltinManager {
         }
     }
 
-    pub async fn status(&self) -> Result<Status, Error> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) async fn status(&self) -> Result<Status, ManagerError> {
         Ok(self.call(&Request::Status, STATUS_TIMEOUT).await?.status)
     }
 
     /// Returns the supervisor's status, after spawning one if none responds. The supervisor
     /// outlives the daemon, and a running database is not affected.
-    pub async fn ensure_supervisor(&self) -> Result<Status, Error> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) async fn ensure_supervisor(&self) -> Result<Status, ManagerError> {
         let _spawn_guard = self.spawn_lock.lock().await;
         if let Ok(status) = self.status().await {
             return Ok(status);
@@ -285,17 +286,19 @@ impl BuiltinManager {
         let deadline = Instant::now() + PORT_RELEASE_TIMEOUT;
         loop {
             match self.check_port_owner().await {
-                Err(Error::ForeignDatabase { pid: None, .. }) if Instant::now() < deadline => {
+                Err(ManagerError::ForeignDatabase { pid: None, .. })
+                    if Instant::now() < deadline =>
+                {
                     sleep(Duration::from_millis(20)).await;
                 }
                 outcome => break outcome?,
             }
         }
-        self.spawn_supervisor().await.map_err(Error::Io)?;
+        self.spawn_supervisor().await.map_err(ManagerError::Io)?;
         let deadline = Instant::now() + SUPERVISOR_START_TIMEOUT;
         loop {
             match self.status().await {
-                Err(Error::NoSupervisor { .. }) if Instant::now() < deadline => {
+                Err(ManagerError::NoSupervisor { .. }) if Instant::now() < deadline => {
                     sleep(Duration::from_millis(20)).await;
                 }
                 outcome => return outcome,
@@ -305,13 +308,14 @@ impl BuiltinManager {
 
     /// Fails if the database's port is held by a process that is neither the database nor in the
     /// Unix session of a current or recent database process.
-    async fn check_port_owner(&self) -> Result<(), Error> {
+    async fn check_port_owner(&self) -> Result<(), ManagerError> {
         let port = self.port;
         let state = self.load_state().await?;
         let install_path = self.settings.install_path.clone();
-        files::run_blocking(move || {
-            let listening = proc::listening(port)
-                .map_err(|error| Error::Io(io_context("read", "/proc/net/tcp".as_ref())(error)))?;
+        run_blocking(move || {
+            let listening = proc::listening(port).map_err(|error| {
+                ManagerError::Io(io_context("read", "/proc/net/tcp".as_ref())(error))
+            })?;
             let belongs_to_database = |pid: u32| {
                 let session = proc::session(pid);
                 let identity = state.database;
@@ -322,7 +326,7 @@ impl BuiltinManager {
             if listening.sockets == 0 || listening.pid.is_some_and(belongs_to_database) {
                 return Ok(());
             }
-            Err(Error::ForeignDatabase {
+            Err(ManagerError::ForeignDatabase {
                 port,
                 pid: listening.pid,
                 executable: listening.pid.and_then(proc::executable_path),
@@ -332,13 +336,13 @@ impl BuiltinManager {
         .await
     }
 
-    async fn load_state(&self) -> Result<SupervisorState, Error> {
+    async fn load_state(&self) -> Result<SupervisorState, ManagerError> {
         let settings = SupervisorSettings {
             port: Some(self.port),
             ..self.settings.clone()
         };
-        let state = files::run_blocking(move || SupervisorState::load(&settings));
-        state.await.map_err(Error::Io)
+        let state = run_blocking(move || SupervisorState::load(&settings));
+        state.await.map_err(ManagerError::Io)
     }
 
     async fn spawn_supervisor(&self) -> Result<(), files::Error> {
@@ -349,7 +353,7 @@ impl BuiltinManager {
             let log_clone = log.try_clone().map_err(io_context("share", &path))?;
             Ok((log, log_clone))
         };
-        let (stdout, stderr) = files::run_blocking(open).await?;
+        let (stdout, stderr) = run_blocking(open).await?;
         let spawn_count = self.spawn_count.fetch_add(1, Ordering::Relaxed);
         let command = self.commands.get(spawn_count % self.commands.len().max(1));
         let [program, arguments @ ..] = command.map_or(&[][..], Vec::as_slice) else {
@@ -370,10 +374,10 @@ impl BuiltinManager {
             .map_err(io_context("start", program.as_ref()))
     }
 
-    async fn call(&self, request: &Request, limit: Duration) -> Result<Reply, Error> {
+    async fn call(&self, request: &Request, limit: Duration) -> Result<Reply, ManagerError> {
         socket::call(&self.settings.data_dir, request, limit)
             .await
-            .map_err(|source| Error::NoSupervisor {
+            .map_err(|source| ManagerError::NoSupervisor {
                 data_dir: self.settings.data_dir.clone(),
                 source,
             })
@@ -381,12 +385,12 @@ impl BuiltinManager {
 }
 
 /// Converts a reply to a result. `timeout` is the stop timeout to report in the error.
-fn into_result(reply: Reply, timeout: Duration) -> Result<Status, Error> {
+fn into_result(reply: Reply, timeout: Duration) -> Result<Status, ManagerError> {
     match reply.outcome {
         Outcome::Done => Ok(reply.status),
-        Outcome::StillStopping => Err(Error::StillStopping { timeout }),
-        Outcome::NotAllowed { why } => Err(Error::NotAllowed { why }),
-        Outcome::StartFailed { why } => Err(Error::StartFailed { why }),
+        Outcome::StillStopping => Err(ManagerError::StillStopping { timeout }),
+        Outcome::NotAllowed { why } => Err(ManagerError::NotAllowed { why }),
+        Outcome::StartFailed { why } => Err(ManagerError::StartFailed { why }),
     }
 }
 

@@ -14,13 +14,13 @@ mod child;
 mod data_guard;
 mod event_loop;
 mod leader_guard;
-pub mod log;
+pub(crate) mod log;
 mod manager;
 mod protocol;
 mod reexec;
 mod selection;
 mod settings;
-mod socket;
+pub(crate) mod socket;
 mod state;
 mod state_file;
 
@@ -31,7 +31,6 @@ use std::path::Path;
 use std::time::Duration;
 
 pub use settings::SupervisorSettings;
-pub use socket::path as socket_path;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::event_loop::SettingsLoader;
@@ -40,9 +39,12 @@ pub(crate) use self::leader_guard::{LeaderGuard, RoleRecorder};
 pub use self::manager::BuiltinManager;
 #[cfg(feature = "testing")]
 pub use self::protocol::DesiredState;
-pub use self::protocol::{ConfigComparison, Outcome, Reply, Request, Status};
+pub(crate) use self::protocol::Request;
+pub(crate) use self::protocol::{ConfigComparison, Outcome};
+pub use self::protocol::{Reply, Status};
 pub use self::state::write_allowlist;
-use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::files;
+use aegis_updates_host_os::files::io_context;
 
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,15 +6,14 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::storage::digests::KnownDigest;
+use aegis_updates_host_os::{KnownDigest, ProcessIdentity};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::host_machine::LaunchConfig;
 use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "verb", rename_all = "snake_case")]
-pub enum Request {
+pub(crate) enum Request {
     Status,
     /// Asks the supervisor to re-execute itself if its binary was replaced. Sent when a daemon
     /// starts, and rejected while the database is stopping.
@@ -42,7 +41,7 @@ pub enum Request {
 }
 
 impl Request {
-    pub fn stop(timeout: Duration) -> Self {
+    pub(crate) fn stop(timeout: Duration) -> Self {
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         Self::Stop { timeout_ms }
     }

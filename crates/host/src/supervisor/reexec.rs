@@ -23,7 +23,7 @@ pub(crate) fn replaced_executable() -> Option<PathBuf> {
 }
 
 /// Replaces this process with `program`, keeping the arguments. Returns only on failure.
-pub fn exec(program: &Path) -> io::Error {
+pub(crate) fn exec(program: &Path) -> io::Error {
     let arguments = std::env::args_os().skip(1);
     Command::new(program).args(arguments).exec()
 }

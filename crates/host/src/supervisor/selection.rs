@@ -2,9 +2,7 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::storage::digests::DigestCache;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{DigestCache, files, start_lock};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_node::automatic_start::{Choice, choose};
 use anyhow::{anyhow, bail};

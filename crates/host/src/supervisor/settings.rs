@@ -7,9 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use aegis_updates_host_managers::StopSignal;
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::system::session::{Owner, ResourceLimits};
+use aegis_updates_host_os::{Install, Launch, Owner, ResourceLimits};
 use aegis_updates_model::base::digest::Digest;
 use serde::{Deserialize, Serialize};
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io};
 
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::run_blocking;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
@@ -22,7 +22,7 @@ const LINE_MAX: u64 = 64 * 1024;
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request and the channel for its reply.
-pub type Command = (Request, oneshot::Sender<Reply>);
+pub(crate) type Command = (Request, oneshot::Sender<Reply>);
 
 pub fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("supervisor.sock")
@@ -31,12 +31,12 @@ pub fn path(data_dir: &Path) -> PathBuf {
 /// Serves the socket until the task is aborted. If the socket is removed or cannot be created, for
 /// example on a full disk, this tries again. The event loop keeps managing the database in the
 /// meantime.
-pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
+pub(crate) async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
     let path = path(&data_dir);
     let mut is_failure_logged = false;
     loop {
         let socket_path = path.clone();
-        let listening = files::run_blocking(move || listen(&socket_path)).await;
+        let listening = run_blocking(move || listen(&socket_path)).await;
         match listening.and_then(|(socket, inode)| Ok((UnixListener::from_std(socket)?, inode))) {
             Ok((listener, inode)) => {
                 is_failure_logged = false;
@@ -120,14 +120,14 @@ async fn serve_connection(stream: UnixStream, commands: &mpsc::Sender<Command>) 
 
 /// Passes a request to the event loop and waits for the reply. Returns `None` if the loop has
 /// ended.
-pub async fn dispatch(commands: &mpsc::Sender<Command>, request: Request) -> Option<Reply> {
+pub(crate) async fn dispatch(commands: &mpsc::Sender<Command>, request: Request) -> Option<Reply> {
     let (reply_sender, reply) = oneshot::channel();
     commands.send((request, reply_sender)).await.ok()?;
     reply.await.ok()
 }
 
 /// Sends one request to the supervisor of `data_dir` and waits for the reply.
-pub async fn call(data_dir: &Path, request: &Request, limit: Duration) -> io::Result<Reply> {
+pub(crate) async fn call(data_dir: &Path, request: &Request, limit: Duration) -> io::Result<Reply> {
     let exchange = async {
         let mut stream = UnixStream::connect(path(data_dir)).await?;
         let mut line = serde_json::to_vec(request)?;

@@ -10,13 +10,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::digests::KnownDigest;
-use aegis_updates_host_os::storage::files::{Error, io_context};
-use aegis_updates_host_os::storage::json_file;
-use aegis_updates_host_os::storage::json_file::{read, write};
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::json_file::{read, write};
+use aegis_updates_host_os::{KnownDigest, Launch, ProcessIdentity, json_file, proc};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
 use serde::{Deserialize, Serialize};
@@ -190,7 +186,7 @@ pub fn write_allowlist(data_dir: &Path, digests: &[Digest]) -> Result<(), Error>
 
 /// Reads the allowlist. Returns `None` if no daemon has written one, in which case any installed
 /// binary may run. Blocking.
-pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
+pub(crate) fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
     let allowed: Option<Allowlist> = read(&allowlist_path(data_dir))?;
     Ok(allowed.map(|allowed| allowed.digests))
 }
@@ -243,7 +239,7 @@ fn boot_id() -> Result<String, Error> {
 mod tests {
     use std::collections::BTreeMap;
 
-    use aegis_updates_host_os::system::session::ResourceLimits;
+    use aegis_updates_host_os::ResourceLimits;
 
     use super::*;
 

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::run_blocking;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
@@ -58,7 +58,7 @@ async fn write_loop(
     loop {
         let (sequence, state) = pending.borrow_and_update().clone();
         let destination = path.clone();
-        let written = files::run_blocking(move || state.write(&destination)).await;
+        let written = run_blocking(move || state.write(&destination)).await;
         attempted.send_replace(sequence);
         match &written {
             Err(error) if !failed => tracing::error!(

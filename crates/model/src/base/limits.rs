@@ -34,11 +34,11 @@ pub const RECONNECT_GRACE: Millis = Millis(15_000);
 /// Default for how long too few databases may be serving before a loss of quorum is declared.
 pub const QUORUM_LOSS_GRACE: Millis = Millis(10_000);
 /// Default time for an operator to intervene before a loss of quorum rolls back every node.
-pub const ROLLBACK_NOTICE: Millis = Millis(10_000);
+pub(crate) const ROLLBACK_NOTICE: Millis = Millis(10_000);
 /// The maximum age of the health probe on which a host bases a disruptive step.
 pub const PROBE_AGE_MAX: Millis = Millis(1_000);
 /// Default for how long a plan waits for an unreachable host. A reboot takes three to five minutes.
-pub const UNREACHABLE_AFTER: Millis = Millis(300_000);
+pub(crate) const UNREACHABLE_AFTER: Millis = Millis(300_000);
 /// The default `unreachable_after` of a hard fork, during which no node may be serving.
 pub const HARD_FORK_UNREACHABLE_AFTER: Millis = Millis::seconds(20);
 /// How long a plan may wait for an unreachable host before `status` asks for an operator.
@@ -108,7 +108,7 @@ pub const REASON_LENGTH_MAX: usize = 1_000;
 /// releases.
 pub const METADATA_SIZE_MAX: usize = 512 << 10;
 /// The length of a version that is requested, or that a database reports.
-pub const VERSION_LENGTH_MAX: usize = 255;
+pub(crate) const VERSION_LENGTH_MAX: usize = 255;
 pub const URL_LENGTH_MAX: usize = 2_048;
 pub const TOKEN_TTL: Millis = Millis::seconds(90 * 86_400);
 pub const JOIN_TOKEN_TTL: Millis = Millis::seconds(3_600);
@@ -117,7 +117,7 @@ pub const NODES_MAX: usize = 1_000;
 pub const VOTERS_MAX: usize = 5;
 /// The maximum nesting depth of a decoded message, log entry or row. Valid ones are about a dozen
 /// levels deep, and this many fit on a thread's stack.
-pub const NESTING_MAX: usize = 64;
+pub(crate) const NESTING_MAX: usize = 64;
 /// The leader logs a warning if its clock differs from the cluster's wall time by more than this.
 /// A larger step of the wall time is a jump or a correction.
 pub const CLOCK_SKEW_MAX: Millis = Millis(10_000);

@@ -8,7 +8,7 @@ pub mod text;
 
 pub mod address;
 pub mod base64;
-pub mod copy_id;
+pub(crate) mod copy_id;
 pub mod digest;
 pub mod duration;
 pub mod failure;

@@ -7,9 +7,9 @@ use crate::base::duration::Millis;
 /// How long clients wait in all. It is the timeout of Aegis's own clients.
 pub const CLIENT_WAIT: Millis = Millis::seconds(30);
 /// The last time at which both of `SYN_SCHEDULES` repeat a SYN.
-pub const SHORT_WAIT: Millis = Millis::seconds(7);
+pub(crate) const SHORT_WAIT: Millis = Millis::seconds(7);
 /// After a longer restart, a client's next SYN can come later than `CLIENT_WAIT`.
-pub const LAST_RETRY: Millis = Millis::seconds(15);
+pub(crate) const LAST_RETRY: Millis = Millis::seconds(15);
 
 /// The seconds after which Linux repeats a SYN: with the default `tcp_syn_linear_timeouts` of Linux
 /// 6.5 and later, and without linear timeouts.

@@ -90,7 +90,7 @@ impl VaultSize {
     /// The sample gives their distribution, and the file their total. What a partial sample does not
     /// explain is a few large secrets, which are imported last, or old versions, which are not
     /// imported. It therefore counts only for the last write.
-    pub fn value_sizes(&self) -> Vec<u64> {
+    pub(crate) fn value_sizes(&self) -> Vec<u64> {
         let is_partial = (self.sample.len() as u64) < self.secrets;
         let total = self.value_bytes().filter(|_| is_partial);
         let mut sample = self.sample.clone();

@@ -27,7 +27,7 @@ pub mod progress;
 pub mod source;
 pub mod spec;
 pub mod statement_watch;
-pub mod status;
+pub(crate) mod status;
 pub mod strategy;
 pub mod version;
 pub mod window;

@@ -163,7 +163,8 @@ impl Build<'_> {
 impl Builders {
     /// Checks that enough trusted builders built `file` from the same source. A single trusted
     /// certificate for a different file fails the check.
-    pub fn verify(
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn verify(
         &self,
         certificates: &[Certificate],
         file: &Digest,

@@ -63,7 +63,8 @@ impl TeeAttestation<'_> {
 
 /// Checks that one of `verifiers` attests that `file` was built in a TEE and identifies the
 /// evidence. Passes if no verifiers are configured.
-pub fn verify(
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn verify(
     verifiers: &BTreeSet<Vec<u8>>,
     certificates: &[Certificate],
     file: &Digest,

@@ -208,7 +208,7 @@ impl StepContext<'_> {
     }
 
     /// Records an effect as in flight and emits the action that runs it.
-    pub fn run_effect(&mut self, owner: EffectOwner, effect: Effect) -> Flow {
+    pub(crate) fn run_effect(&mut self, owner: EffectOwner, effect: Effect) -> Flow {
         self.ledger.last_effect_id = self.ledger.last_effect_id.saturating_add(1);
         let id = self.ledger.last_effect_id;
         self.ledger.in_flight = Some(InFlightEffect {
@@ -243,11 +243,11 @@ impl StepContext<'_> {
         fresh
     }
 
-    pub fn work(&self) -> Option<&Work> {
+    pub(crate) fn work(&self) -> Option<&Work> {
         self.ledger.work.as_ref()
     }
 
-    pub const fn elapsed(&self, since_ms: u64) -> u64 {
+    pub(crate) const fn elapsed(&self, since_ms: u64) -> u64 {
         self.now.ms.saturating_sub(since_ms)
     }
 
@@ -269,7 +269,7 @@ impl StepContext<'_> {
 
     /// Puts the node in or out of rotation. A node whose data is not verified always stays out, so
     /// that clients never read an incomplete database.
-    pub fn set_ready(&mut self, ready: bool) {
+    pub(crate) fn set_ready(&mut self, ready: bool) {
         let ready = ready && !data_checks::is_comparison_due(self);
         if self.ledger.ready != ready {
             self.ledger.ready = ready;

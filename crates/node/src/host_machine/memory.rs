@@ -112,14 +112,14 @@ pub struct Memory {
 
 impl Memory {
     /// Records an unplanned restart that `probe` revealed.
-    pub fn record_restart(&mut self, probe: &HealthProbe) {
+    pub(crate) fn record_restart(&mut self, probe: &HealthProbe) {
         self.restarts.push((probe.at_ms, probe.database.digest));
         let surplus = self.restarts.len().saturating_sub(RESTART_HISTORY_LEN);
         self.restarts.drain(..surplus);
     }
 
     /// Whether the probed binary has recently exited unexpectedly.
-    pub fn has_crashed(&self, probe: &HealthProbe) -> bool {
+    pub(crate) fn has_crashed(&self, probe: &HealthProbe) -> bool {
         self.restarts.iter().any(|(at_ms, digest)| {
             *digest == probe.database.digest
                 && probe.at_ms.saturating_sub(*at_ms) < CRASH_LOOP_WINDOW.0
@@ -140,7 +140,8 @@ impl Memory {
         probe
     }
 
-    pub fn is_crash_looping(&self, probe: &HealthProbe) -> bool {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn is_crash_looping(&self, probe: &HealthProbe) -> bool {
         let restart_times = self.restarts.iter();
         let restart_times = restart_times.filter(|(_, digest)| *digest == probe.database.digest);
         let restart_times: Vec<u64> = restart_times.map(|(at_ms, _)| *at_ms).collect();

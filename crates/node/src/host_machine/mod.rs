@@ -62,11 +62,11 @@ pub(crate) mod input;
 
 pub(crate) mod action;
 
-pub mod ledger;
+pub(crate) mod ledger;
 
-pub mod memory;
+pub(crate) mod memory;
 
-pub mod part;
+pub(crate) mod part;
 
 mod context;
 

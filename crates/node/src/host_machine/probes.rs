@@ -330,13 +330,13 @@ pub(super) fn is_isolated(context: &StepContext) -> bool {
 
 impl HealthProbe {
     /// Whether the database is healthy and runs `wanted`, by both digest and version.
-    pub fn serves(&self, binary: &Binary) -> bool {
+    pub(crate) fn serves(&self, binary: &Binary) -> bool {
         self.database.serves(binary)
     }
 
     /// Returns the age of the result. The waits for the process manager and for the response do not
     /// count. Otherwise, if either were slow, every probe would be too old to act on.
-    pub const fn age_ms(&self, now_ms: u64) -> u64 {
+    pub(crate) const fn age_ms(&self, now_ms: u64) -> u64 {
         let asked_ms = self.at_ms.saturating_add(self.inspected_ms);
         now_ms.saturating_sub(asked_ms.saturating_add(self.waited_ms))
     }
@@ -346,12 +346,12 @@ impl HealthProbe {
         self.database.healthy || self.has_response
     }
 
-    pub const fn is_down(&self) -> bool {
+    pub(crate) const fn is_down(&self) -> bool {
         self.process.is_none()
     }
 
     /// Returns the running binary if the database is healthy.
-    pub fn healthy_binary(&self) -> Option<Binary> {
+    pub(crate) fn healthy_binary(&self) -> Option<Binary> {
         let database = &self.database;
         match (&database.version, database.digest) {
             (Some(version), Some(digest)) if database.healthy => Some(Binary {
@@ -363,7 +363,7 @@ impl HealthProbe {
     }
 
     /// Summarizes the probe for an error message.
-    pub fn describe(&self) -> String {
+    pub(crate) fn describe(&self) -> String {
         let reason = self.detail.as_deref().unwrap_or("no reason was given");
         match &self.database {
             _ if self.is_down() => format!("the database is not running ({reason})"),

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
-use aegis_updates_host_database::adapter::Aegis;
+use aegis_updates_host_database::aegis::Aegis;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::plans::origins::Origins;
 

@@ -5,16 +5,15 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-pub use aegis_updates_host_database::adapter::http::{
-    Capacity, Condition, Counter, Endpoint, HttpSettings as Http, Listing, MemberPointers,
-    MinFollowers, RestartGuard,
+use aegis_updates_host_database::aegis::CommandLine;
+pub use aegis_updates_host_database::http::{
+    Capacity, Condition, Endpoint, HttpSettings as Http, MemberPointers, MinFollowers, RestartGuard,
 };
+pub use aegis_updates_host_database::{Counter, Listing};
 pub use aegis_updates_host_managers::StopSignal;
-use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;
-use aegis_updates_host_os::installation::install::Install;
-pub use aegis_updates_host_os::process::launch::argument;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_managers::pm2::EcosystemFile;
+pub use aegis_updates_host_os::launch_argument as argument;
+use aegis_updates_host_os::{Install, files};
 use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::duration::Millis;
 use serde::{Deserialize, Serialize};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::files::read_settings;
+use aegis_updates_host_os::files::read_settings;
 use serde::Deserialize as _;
 use toml::{Table, Value};
 

@@ -12,7 +12,7 @@ use toml::de::Error;
 
 /// A configuration value from the file or from a variable, or a table that can mix both.
 #[derive(Debug, Clone)]
-pub enum MergedValue {
+pub(crate) enum MergedValue {
     File(Value),
     Variable(String),
     Table(BTreeMap<String, MergedValue>),

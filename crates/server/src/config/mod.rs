@@ -21,9 +21,8 @@ mod tests;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use aegis_updates_host::availability::checks::Checks;
-use aegis_updates_host::executor::Hooks;
-use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host::{Checks, Hooks};
+use aegis_updates_host_release::FetchConfig;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::{QUORUM_LOSS_GRACE, VOTERS_MAX};

@@ -12,9 +12,8 @@ use std::time::Duration;
 use aegis_updates_cluster::decision::handover;
 use aegis_updates_cluster::state_machine::commands::release::roll_newest;
 use aegis_updates_cluster::state_machine::{restart, wall_clock};
-use aegis_updates_host::cluster_link::{ClusterLink, Piece, ProposalError};
-use aegis_updates_host::executor::peer_fetch;
-use aegis_updates_host_database::adapter::Peer;
+use aegis_updates_host::{ClusterLink, Piece, ProposalError, tree_parent};
+use aegis_updates_host_database::Peer;
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
@@ -202,7 +201,7 @@ impl ClusterLink for AgentLink {
             None => state.nodes.keys().collect(),
         };
         nodes.retain(|name| !excluded.contains(name));
-        peer_fetch::tree_parent(&nodes, &self.node).cloned()
+        tree_parent(&nodes, &self.node).cloned()
     }
 
     fn fetch_piece(

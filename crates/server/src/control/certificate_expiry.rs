@@ -21,7 +21,7 @@ pub struct Expiries {
 }
 
 impl Expiries {
-    pub fn new(credentials: Option<&Credentials>, api: Option<SystemTime>) -> Self {
+    pub(crate) fn new(credentials: Option<&Credentials>, api: Option<SystemTime>) -> Self {
         let expiry = |pem: &str| pki::earliest_expiry(pem).map(unix_ms);
         Self {
             ca: credentials.and_then(|credentials| expiry(&credentials.authority_pem)),
@@ -31,19 +31,19 @@ impl Expiries {
     }
 
     /// Returns the known expiry times with their metric labels.
-    pub fn by_label(self) -> impl Iterator<Item = (&'static str, u64)> {
+    pub(crate) fn by_label(self) -> impl Iterator<Item = (&'static str, u64)> {
         let all = [("ca", self.ca), ("member", self.member), ("api", self.api)];
         all.into_iter()
             .filter_map(|(label, at_ms)| Some((label, at_ms?)))
     }
 
     /// Returns whether the other members refuse new connections with this one.
-    pub fn is_member_expired(self, now_ms: u64) -> bool {
+    pub(crate) fn is_member_expired(self, now_ms: u64) -> bool {
         self.member.is_some_and(|at_ms| at_ms <= now_ms)
     }
 
     /// Returns one warning for each certificate that an operator must replace within 30 days.
-    pub fn warnings(self, now_ms: u64) -> Vec<Wait> {
+    pub(crate) fn warnings(self, now_ms: u64) -> Vec<Wait> {
         let mut waits = Vec::new();
         if let Some(wait) = warning("the cluster's CA certificate", self.ca, now_ms) {
             waits.push(if wait.kind == WaitKind::NeedsPerson {
@@ -77,7 +77,7 @@ impl Expiries {
     }
 
     /// Adds the warnings to a summary. Only an expired certificate changes the verdict.
-    pub fn annotate(self, mut summary: Summary, now_ms: u64) -> Summary {
+    pub(crate) fn annotate(self, mut summary: Summary, now_ms: u64) -> Summary {
         let (mut waits, upcoming): (Vec<Wait>, Vec<Wait>) = self
             .warnings(now_ms)
             .into_iter()

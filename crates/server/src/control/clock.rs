@@ -12,7 +12,7 @@ use aegis_updates_raft::store::{AppendTime, ClockReading};
 /// Within one boot this uses the boot clock, which includes suspend and never jumps. After a reboot
 /// it is the time since boot. Only the wall clock could measure more, and a wall-clock jump must
 /// not look like an outage.
-pub fn idle_ms(last_append: &AppendTime, now: &ClockReading) -> u64 {
+pub(crate) fn idle_ms(last_append: &AppendTime, now: &ClockReading) -> u64 {
     if last_append.boot_id == now.boot_id {
         return now.boottime_ms.saturating_sub(last_append.boottime_ms);
     }
@@ -77,7 +77,7 @@ pub(crate) fn estimate_wall_ms(
 }
 
 /// Returns the wall clock in Unix milliseconds, as stored in the log. Times before 1970 become 0.
-pub fn wall_ms(now: &ClockReading) -> u64 {
+pub(crate) fn wall_ms(now: &ClockReading) -> u64 {
     u64::try_from(now.wall_ms).unwrap_or(0)
 }
 

@@ -16,7 +16,7 @@ use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::{Reply, State};
 use aegis_updates_cluster::state_machine::submission::{Position, Submission};
 use aegis_updates_cluster::state_machine::{apply, managed_state, persistence, snapshots};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, SnapshotId};
 use aegis_updates_model::base::msgpack::INITIAL_CAPACITY;
@@ -64,7 +64,7 @@ pub struct PublishedState {
 }
 
 /// A state snapshot's ID, and the digest that this member computed for it.
-pub type StateSnapshotDigest = (SnapshotId, Digest);
+pub(crate) type StateSnapshotDigest = (SnapshotId, Digest);
 
 /// The index of the last applied entry, and when it was applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,20 +104,20 @@ impl PublishedState {
     }
 
     /// Returns a receiver that is notified after each batch of applied entries.
-    pub fn watch(&self) -> watch::Receiver<LastApplied> {
+    pub(crate) fn watch(&self) -> watch::Receiver<LastApplied> {
         self.last_applied.subscribe()
     }
 
     /// Like `watch`, but carries only the applied index.
-    pub fn watch_index(&self) -> watch::Receiver<u64> {
+    pub(crate) fn watch_index(&self) -> watch::Receiver<u64> {
         self.index.subscribe()
     }
 
-    pub fn watch_snapshot_digest(&self) -> watch::Receiver<Option<StateSnapshotDigest>> {
+    pub(crate) fn watch_snapshot_digest(&self) -> watch::Receiver<Option<StateSnapshotDigest>> {
         self.snapshot_digest.subscribe()
     }
 
-    pub fn captured(&self) -> Option<CapturedState> {
+    pub(crate) fn captured(&self) -> Option<CapturedState> {
         let captured = self.captured.locked();
         captured.clone()
     }
@@ -128,7 +128,7 @@ impl PublishedState {
 
     /// Returns the journal records after `after`, oldest first, or `None` if some are no longer in
     /// memory.
-    pub fn recent(&self, after: JournalCursor, limit: usize) -> Option<Vec<Arc<Record>>> {
+    pub(crate) fn recent(&self, after: JournalCursor, limit: usize) -> Option<Vec<Arc<Record>>> {
         let recent = self.recent.locked();
         recent.after(after, limit)
     }

@@ -11,20 +11,20 @@
 //! `releases` act only on the leader, and `snapshots` acts on every member. The rules themselves
 //! are in the `state_machine` and `decision` modules of `aegis_updates_cluster`, which do no I/O.
 
-pub mod service;
-pub mod snapshots;
-pub mod watcher;
+pub(crate) mod service;
+pub(crate) mod snapshots;
+pub(crate) mod watcher;
 
-pub mod agent_link;
+pub(crate) mod agent_link;
 pub(crate) mod certificate_expiry;
-pub mod clock;
-pub mod evidence;
+pub(crate) mod clock;
+pub(crate) mod evidence;
 mod journal_buffer;
-pub mod machine;
-pub mod member_service;
-pub mod notifier;
-pub mod peers;
-pub mod reconciler;
-pub mod releases;
-pub mod replica;
-pub mod term;
+pub(crate) mod machine;
+pub(crate) mod member_service;
+pub(crate) mod notifier;
+pub(crate) mod peers;
+pub(crate) mod reconciler;
+pub(crate) mod releases;
+pub(crate) mod replica;
+pub(crate) mod term;

@@ -18,7 +18,7 @@ const ACTIVE_PLAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Polls the repository until `stop` changes. While no plan is active, the discovery policy and
 /// this host's own `host_interval` determine how often.
-pub async fn watch(
+pub(crate) async fn watch(
     service: Arc<MemberService>,
     host_interval: Option<Millis>,
     mut stop: watch::Receiver<bool>,

@@ -21,7 +21,7 @@ use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::snapshots::{configured_approvals, voter_names};
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::submission::{Submission, run_ms};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::{CLOCK_SKEW_MAX, HEALTH_AGE_MAX, RECONNECT_GRACE};
@@ -114,11 +114,11 @@ impl Replica {
         MemberId(self.0.member.id())
     }
 
-    pub fn clock(&self) -> &dyn HostClock {
+    pub(crate) fn clock(&self) -> &dyn HostClock {
         &*self.0.clock
     }
 
-    pub fn timeouts(&self) -> Timeouts {
+    pub(crate) fn timeouts(&self) -> Timeouts {
         self.0.timeouts
     }
 
@@ -136,7 +136,7 @@ impl Replica {
 
     /// Returns the cluster's allowlist of download URLs, which is empty until the cluster is
     /// formed.
-    pub fn origins(&self) -> Vec<String> {
+    pub(crate) fn origins(&self) -> Vec<String> {
         let state = self.state();
         let cluster = state.head.cluster.as_ref();
         cluster.map_or_else(Vec::new, |cluster| cluster.settings.url_allow.clone())
@@ -148,7 +148,7 @@ impl Replica {
 
     /// Returns the current term if this member is its leader and has applied its `OpenTerm` entry.
     /// A leader must not make decisions before that.
-    pub fn opened_term(&self) -> Option<u64> {
+    pub(crate) fn opened_term(&self) -> Option<u64> {
         let view = self.0.member.progress();
         let state = self.state();
         let term = &state.head.term;
@@ -210,7 +210,7 @@ impl Replica {
 
     /// Proposes on this member without forwarding. Fails unless it is the leader and its term is
     /// open.
-    pub async fn write_local(
+    pub(crate) async fn write_local(
         &self,
         write: &WriteRequest,
         deadline: Instant,
@@ -224,13 +224,13 @@ impl Replica {
 
     /// Whether this member is excluded from Raft, because its store was restored from an older copy
     /// or the members' histories have diverged.
-    pub fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         self.member().participation().borrow().is_excluded()
     }
 
     /// Whether the cluster has removed this member: a peer proves it, or a peer reports it and the
     /// leader does not respond.
-    pub fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         // A member that is still joining can be rejected in the same way, but has no state yet.
         let is_rejected = self.member().is_rejected_as_removed()
             && self.state().head.cluster.is_some()
@@ -292,7 +292,7 @@ impl Replica {
     }
 
     /// Proposes `call` only if this member is the leader of `term`, and waits for the result.
-    pub async fn propose_in_term(
+    pub(crate) async fn propose_in_term(
         &self,
         term: u64,
         write: WriteRequest,
@@ -360,7 +360,7 @@ impl Replica {
     ///
     /// With too few clock samples, returns the log's wall time plus the monotonic time since the
     /// last entry.
-    pub fn wall_ms(&self) -> u64 {
+    pub(crate) fn wall_ms(&self) -> u64 {
         let own_ms = clock::wall_ms(&self.0.clock.now());
         let state = self.state();
         let term = self.0.member.progress().term;
@@ -419,19 +419,19 @@ impl Replica {
 
     /// Performs a linearizable read: returns the state once it includes every entry that was
     /// committed when the call started.
-    pub async fn read(&self) -> Result<Arc<State>, Unavailable> {
+    pub(crate) async fn read(&self) -> Result<Arc<State>, Unavailable> {
         self.0.member.read_index(self.0.timeouts.read).await?;
         Ok(self.state())
     }
 
     /// Records that the leader confirmed a quorum at `at`.
-    pub fn record_contact(&self, at: Instant) {
+    pub(crate) fn record_contact(&self, at: Instant) {
         let mut contact = self.0.last_quorum_contact.locked();
         *contact = Some(contact.map_or(at, |previous| previous.max(at)));
     }
 
     /// How long ago this member last knew that the cluster could commit.
-    pub fn commit_age(&self) -> Duration {
+    pub(crate) fn commit_age(&self) -> Duration {
         let contact = *self.0.last_quorum_contact.locked();
         let applied_at = self.0.published.last_applied().applied_at;
         let last_confirmed_at = contact.map_or(applied_at, |contact| contact.max(applied_at));
@@ -480,6 +480,6 @@ impl Replica {
     }
 }
 
-pub fn millis(duration: Duration) -> u64 {
+pub(crate) fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -18,11 +18,8 @@ use aegis_updates_cluster::state_machine::commands::Command;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::{Reply, State};
 use aegis_updates_cluster::state_machine::submission::RequestKey;
-use aegis_updates_host::cluster_link::Piece;
-use aegis_updates_host_release::binary::fetch::upload::Upload;
-use aegis_updates_host_release::binary::inspect::InspectRequest;
-use aegis_updates_host_release::trust;
-use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_host::Piece;
+use aegis_updates_host_release::{InspectRequest, TrustError, Upload, VerifiedRepository};
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName, SnapshotId};
@@ -30,7 +27,7 @@ use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use aegis_updates_model::plans::spec::Spec;
 use aegis_updates_model::releases::repository::Repository;
 use aegis_updates_raft::member;
-pub use aegis_updates_raft::member::Unavailable;
+pub(crate) use aegis_updates_raft::member::Unavailable;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
@@ -240,7 +237,7 @@ pub trait RepositoryService {
         &self,
         repository: Repository,
         from: MetadataSource,
-    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>>;
+    ) -> BoxFuture<'_, Result<VerifiedRepository, TrustError>>;
 }
 
 /// A command to propose, with the caller and reason for the journal and an optional idempotency
@@ -254,7 +251,7 @@ pub struct WriteRequest {
 }
 
 /// A state snapshot's ID, and the cluster state as of the log entry that started the snapshot.
-pub type CapturedState = (SnapshotId, Arc<State>);
+pub(crate) type CapturedState = (SnapshotId, Arc<State>);
 
 /// The position of a journal record: its log index, and its ordinal within that entry.
 pub type JournalCursor = (u64, u32);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::{ApproveSnapshot, Command, RecordBackup};
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host_database::adapter::Adapter;
+use aegis_updates_host_database::Adapter;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -29,7 +29,7 @@ impl Watcher {
 
     /// Waits until an entry has been applied since the previous call returned. Fails if the member
     /// is shutting down.
-    pub async fn changed(&mut self) -> Result<(), RecvError> {
+    pub(crate) async fn changed(&mut self) -> Result<(), RecvError> {
         if let Some(until) = self.next_wake_at {
             sleep_until(until).await;
         }

@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime};
 
 use aegis_updates_cluster::state_machine::commands::{FormCluster, JoinCluster, Settings};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
+use aegis_updates_host_os::files;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host_release::Keyring;
 use aegis_updates_model::access::secret::{JoinTicket, Secret};
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_model::base::digest::Digest;
@@ -25,7 +25,6 @@ use hyper::body::Bytes;
 
 use super::data_directory::DataDirectory;
 use super::identity::{self, Identity, PendingJoin};
-pub use super::join_checks::is_address_error;
 use super::rejoin::{FormerMember, KeptLedger};
 use super::{damage, join_checks, random, rejoin};
 use crate::config::Config;
@@ -365,7 +364,7 @@ fn key_hash(csr_pem: &str) -> Result<Digest, Error> {
 }
 
 /// Returns the fingerprint of a CA certificate, as used in join tokens.
-pub fn fingerprint(authority_pem: &str) -> Result<Digest, Error> {
+pub(crate) fn fingerprint(authority_pem: &str) -> Result<Digest, Error> {
     let bytes = pki::fingerprint(authority_pem).map_err(Error::Credentials)?;
     Ok(Digest::from_bytes(bytes))
 }

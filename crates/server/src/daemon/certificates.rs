@@ -74,9 +74,7 @@ fn read_expiries(config: &Config) -> Expiries {
         .ok()
         .flatten();
     let api = config.tls.as_ref().and_then(|tls| {
-        pki::earliest_expiry(
-            &aegis_updates_host_os::storage::files::read_pem(&tls.certificate).ok()?,
-        )
+        pki::earliest_expiry(&aegis_updates_host_os::files::read_pem(&tls.certificate).ok()?)
     });
     Expiries::new(credentials.as_ref(), api)
 }

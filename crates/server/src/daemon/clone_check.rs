@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::json_file;
 use aegis_updates_raft::network::member_at;
 use aegis_updates_raft::pki::{self, Credentials};
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(crate) fn record_address(config: &Config) {
 }
 
 /// Fails if the member address has changed and the same member is still running at the old one.
-pub async fn check(config: &Config, identity: &Identity) -> Result<(), Error> {
+pub(crate) async fn check(config: &Config, identity: &Identity) -> Result<(), Error> {
     let previous = last_address(config).filter(|last| *last != config.listen.members_address());
     let credentials = Credentials::load(&DataDirectory::of(config).tls)
         .ok()

@@ -5,8 +5,8 @@ use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::files;
+use aegis_updates_host_os::files::io_context;
 
 use super::identity;
 use crate::config::Config;

@@ -7,13 +7,12 @@ use std::ffi::OsString;
 use std::path::Path;
 use std::sync::Arc;
 
-use aegis_updates_host::availability::readiness::ReadinessSwitch;
-use aegis_updates_host::cluster_link::ClusterLink;
-use aegis_updates_host::helper::{self, Job};
-use aegis_updates_host::protection::launcher::Helper;
-use aegis_updates_host::protection::{Protector, Site};
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_database::adapter::aegis::Credentials;
+use aegis_updates_host::{
+    ClusterLink, Helper, HelperJob, Protector, ReadinessSwitch, Site, execute_helper_job,
+    read_helper_job,
+};
+use aegis_updates_host_database::Adapter;
+use aegis_updates_host_database::aegis::Credentials;
 use aegis_updates_host_managers::ProcessManager;
 use anyhow::anyhow;
 
@@ -23,7 +22,7 @@ use crate::config::load::load;
 use crate::config::{Config, database};
 
 /// Describes how to start the `data-helper` process.
-pub fn helper(config: &Config, config_path: &Path) -> Helper {
+pub(crate) fn helper(config: &Config, config_path: &Path) -> Helper {
     let program = std::env::current_exe().map_or_else(|_| "aegis-updates".into(), OsString::from);
     let config_path = std::path::absolute(config_path).unwrap_or_else(|_| config_path.to_owned());
     Helper {
@@ -39,7 +38,7 @@ pub fn helper(config: &Config, config_path: &Path) -> Helper {
 }
 
 /// Builds the component that runs the data checks during an update.
-pub fn protector(
+pub(crate) fn protector(
     config: &Config,
     config_path: &Path,
     adapter: Arc<Adapter>,
@@ -84,9 +83,9 @@ pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> anyhow:
     let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();
     let mut config = load(config_path, std::env::vars())
         .map_err(|error| anyhow!(first_line(error.to_string())))?;
-    let job = helper::read(job_path)?;
+    let job = read_helper_job(job_path)?;
     // A rehearsal runs a second database on a copy of the data. Point the adapter at that one.
-    if let Job::Trial(trial) = &job {
+    if let HelperJob::Trial(trial) = &job {
         let database = &mut config.database;
         let mut url = url::Url::parse(&database.address)?;
         // Keep verifying the certificate against the original hostname once the address is an IP.
@@ -100,13 +99,13 @@ pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> anyhow:
         let file = &mut config.database.credentials_file;
         file.take_if(|path| Credentials::from_file(path).is_err());
     } else if let Some(http) = &mut config.database.http
-        && !matches!(job, Job::Trial(_))
+        && !matches!(job, HelperJob::Trial(_))
     {
         (http.environment_file, http.client_certificate) = (None, None);
         config.database.credentials_file = None;
     }
     let adapter = host::adapter(&config)?;
-    helper::execute(
+    execute_helper_job(
         job,
         job_path,
         &adapter,

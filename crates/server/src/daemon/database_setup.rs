@@ -1,9 +1,9 @@
 //! The warnings of `doctor` about how the database replicates and is restarted.
 
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_managers::service::detect::detect_manager;
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_database::Adapter;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_managers::detect_manager;
+use aegis_updates_host_os::Launch;
 
 use super::host;
 use crate::config::Config;

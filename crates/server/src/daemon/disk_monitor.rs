@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::run_blocking;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::fleet::disk::{Cause, DiskFault};
 use futures_util::future::join_all;
@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reports a fault while it lasts, and its absence until each voter has acknowledged that.
-pub async fn run(replica: Replica, dirs: DataDirectory) {
+pub(crate) async fn run(replica: Replica, dirs: DataDirectory) {
     let mut cleared = BTreeSet::new();
     loop {
         match find_fault(dirs.clone()).await {

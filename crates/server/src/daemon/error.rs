@@ -3,11 +3,10 @@
 use std::net::SocketAddr;
 use std::{fmt, io};
 
-use aegis_updates_host::agent::ledger_file;
-use aegis_updates_host_managers as managers;
+use aegis_updates_host::LedgerError;
+use aegis_updates_host_managers::ManagerError;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::process::lock;
-use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::{LockError, files, json_file};
 use aegis_updates_raft::member::StartError;
 use aegis_updates_raft::pki;
 use aegis_updates_raft::store::OpenError;
@@ -44,11 +43,11 @@ pub enum Error {
     /// The configuration refers to something that is invalid or missing on this host.
     Host(host::Error),
     /// The database's process manager reported an error that retrying cannot fix.
-    Process(managers::Error),
+    Process(ManagerError),
     /// The ledger, the host agent's record of its progress, could not be loaded.
-    Ledger(ledger_file::Error),
+    Ledger(LedgerError),
     /// The lock that allows only one agent to act on the host could not be taken.
-    Lock(lock::Error),
+    Lock(LockError),
     Listen {
         address: SocketAddr,
         source: io::Error,
@@ -87,7 +86,7 @@ impl Error {
             | Self::Marker(_)
             | Self::Host(_)
             | Self::Process(_)
-            | Self::Ledger(ledger_file::Error::Foreign { .. })
+            | Self::Ledger(LedgerError::Foreign { .. })
             | Self::Form(
                 bootstrap::Error::Member { .. }
                 | bootstrap::Error::Owned { .. }
@@ -100,7 +99,7 @@ impl Error {
             | Self::Files(_)
             | Self::Format(_)
             | Self::Fatal(_)
-            | Self::Ledger(ledger_file::Error::Io(_))
+            | Self::Ledger(LedgerError::Io(_))
             | Self::Identity(identity::Error::Io(_))
             | Self::Credentials(_) => EXIT_STORAGE,
             Self::Form(_) | Self::Lock(_) | Self::Clock(_) | Self::Consensus(_) => EXIT_FAILED,

@@ -9,24 +9,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host::{protection, supervisor};
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_database::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
-use aegis_updates_host_managers::service::configured::ConfiguredService;
-use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;
-use aegis_updates_host_managers::service::pm2::home::default_pm2_home;
+use aegis_updates_host::{BuiltinManager, SupervisorSettings, supervisor_socket_path};
+use aegis_updates_host_database::aegis::Aegis;
+use aegis_updates_host_database::http::{Connection, Http};
+use aegis_updates_host_database::{Adapter, AdapterError, RejoinEvidence, aegis};
+use aegis_updates_host_managers::pm2::{EcosystemFile, Pm2, default_pm2_home};
+use aegis_updates_host_managers::systemd::Systemd;
 use aegis_updates_host_managers::{
-    CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd,
+    CommandBackend, ConfiguredService, DetectedManager, ExternalManager, ProcessManager,
+    StopMethod, detect_manager,
 };
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{io_context, read_settings};
-use aegis_updates_host_os::storage::json_file::is_too_new;
-use aegis_updates_host_os::storage::{files, json_file};
-use aegis_updates_host_os::system::session::{Owner, ResourceLimits};
-use aegis_updates_host_os::system::users;
-use aegis_updates_host_release::binary::Client;
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host_os::files::{io_context, read_settings};
+use aegis_updates_host_os::json_file::is_too_new;
+use aegis_updates_host_os::{Owner, ResourceLimits, files, json_file, look_up_user, proc};
+use aegis_updates_host_release::{Client, Keyring};
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::plans::origins::Origins;
 
@@ -39,7 +35,7 @@ use crate::config::{Config, database, environment};
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("database: {0}")]
-    Adapter(adapter::Error),
+    Adapter(AdapterError),
     #[error("{0}: {cause}", cause = .0.source)]
     Io(files::Error),
     #[error("database.address: expected `http://host:port`, found `{address}`")]
@@ -94,7 +90,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 },
             };
             let dirs = DataDirectory::of(config);
-            let fence_marker = protection::fence_marker(&dirs.data_checks());
+            let fence_marker = aegis_updates_host::fence_marker(&dirs.data_checks());
             let aegis =
                 Aegis::with_stored_trust(settings, credentials, Some(dirs.database_certificates()))
                     .map_err(Error::Adapter)?
@@ -111,7 +107,7 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                     address: "[database.http] is missing".to_owned(),
                 });
             };
-            let connection = http::Connection {
+            let connection = Connection {
                 address: host_and_port(&database.address).to_owned(),
                 commands: probe_commands::runner(database, configured)?,
                 timeout: database.timeout.as_duration(),
@@ -181,7 +177,7 @@ pub(crate) fn process_manager(
     Ok(match selection.manager {
         Manager::Own => {
             let commands = supervisor_commands::candidates(config_path).map_err(Error::Io)?;
-            Arc::new(supervisor::BuiltinManager::new(
+            Arc::new(BuiltinManager::new(
                 supervisor_settings(config)?,
                 port,
                 commands,
@@ -275,7 +271,7 @@ impl ManagerSelection {
 }
 
 /// The database's TCP port on this host.
-pub fn port(config: &Config) -> Option<u16> {
+pub(crate) fn port(config: &Config) -> Option<u16> {
     let address = database_endpoint(&config.database.address).ok()?;
     address.rsplit_once(':')?.1.parse().ok()
 }
@@ -287,19 +283,19 @@ pub(super) fn refusals(config: &Config) -> aegis::Refusals {
 }
 
 /// Builds the settings for the built-in supervisor (`run-database`).
-pub fn supervisor_settings(config: &Config) -> Result<supervisor::SupervisorSettings, Error> {
+pub fn supervisor_settings(config: &Config) -> Result<SupervisorSettings, Error> {
     let database = &config.database;
     let dirs = DataDirectory::of(config);
     let mut environment = database.environment.clone();
     if let Some(path) = &database.environment_file {
         environment.extend(read_environment(path)?);
     }
-    let settings = supervisor::SupervisorSettings::new(
+    let settings = SupervisorSettings::new(
         dirs.supervisor,
         database.install_path.clone(),
         database.arguments.clone(),
     );
-    Ok(supervisor::SupervisorSettings {
+    Ok(SupervisorSettings {
         backups: dirs.backups,
         artifacts: dirs.artifacts,
         port: port(config),
@@ -328,7 +324,7 @@ pub(super) fn read_environment(path: &Path) -> Result<Vec<(String, String)>, Err
 }
 
 pub(super) fn lookup_user(user: &str) -> Result<Owner, Error> {
-    users::lookup(user).ok_or_else(|| Error::UnknownUser {
+    look_up_user(user).ok_or_else(|| Error::UnknownUser {
         user: user.to_owned(),
     })
 }
@@ -365,7 +361,7 @@ fn socket_path_problems(config: &Config) -> impl Iterator<Item = String> {
         .database
         .manager
         .is_none_or(|manager| manager == Manager::Own);
-    let supervisor_socket = supervisor::socket_path(&DataDirectory::of(config).supervisor);
+    let supervisor_socket = supervisor_socket_path(&DataDirectory::of(config).supervisor);
     let sockets = [
         uses_supervisor.then_some(("node.data_dir", supervisor_socket)),
         Some(("node.control_socket", config.node.control_socket.clone())),

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cluster::state_machine::commands::FormCluster;
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::{ExecutorLock, files, json_file};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_raft::store;

@@ -5,8 +5,9 @@ use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener};
 use std::path::Path;
 
-use aegis_updates_host_os::storage::files::{self, io_context};
-use aegis_updates_host_release::binary::{require_space, require_writable};
+use aegis_updates_host_os::files;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_release::{require_space, require_writable};
 
 use super::data_directory::DataDirectory;
 use super::doctor::is_daemon_running;
@@ -19,7 +20,7 @@ const FREE_BYTES_MIN: u64 = 8 << 20;
 const FREE_INODES_MIN: u64 = 32;
 
 /// Checks the directories, the listen addresses and the control socket. Blocking.
-pub fn check(config: &Config, dirs: &DataDirectory) -> Result<(), files::Error> {
+pub(crate) fn check(config: &Config, dirs: &DataDirectory) -> Result<(), files::Error> {
     for directory in [
         &dirs.data_dir,
         &dirs.raft,
@@ -53,7 +54,7 @@ pub fn check(config: &Config, dirs: &DataDirectory) -> Result<(), files::Error> 
 }
 
 /// Returns each listen address with its configuration key.
-pub fn addresses(config: &Config) -> [(&'static str, SocketAddr); 4] {
+pub(crate) fn addresses(config: &Config) -> [(&'static str, SocketAddr); 4] {
     [
         ("listen.api", config.listen.api),
         ("listen.members", config.listen.members),
@@ -64,7 +65,7 @@ pub fn addresses(config: &Config) -> [(&'static str, SocketAddr); 4] {
 
 /// Waits for unassigned addresses, because a daemon that joins during boot can start before the
 /// network is configured.
-pub async fn wait_for(addresses: &[(&str, SocketAddr)]) -> Result<(), Error> {
+pub(crate) async fn wait_for(addresses: &[(&str, SocketAddr)]) -> Result<(), Error> {
     for (_, address) in addresses {
         listeners::bind(*address).await?;
     }

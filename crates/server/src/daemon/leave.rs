@@ -5,15 +5,14 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::protection;
-use aegis_updates_host::protection::secrets::{self, stop_unit};
-use aegis_updates_host_database::copies;
-use aegis_updates_host_managers::hand_back::{self, Step, UNSUPERVISED_WARNING};
-use aegis_updates_host_managers::service::configured::ConfiguredService;
+use aegis_updates_host::{LedgerFile, secrets, stored_losses};
+use aegis_updates_host_database::store_paths;
+use aegis_updates_host_managers::{
+    ConfiguredService, HandBackStep, UNSUPERVISED_WARNING, run_hand_back,
+};
+use aegis_updates_host_os::files;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_release::binary;
+use aegis_updates_host_release::{discard_prepared, release_dirs};
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_node::host_machine::Ledger;
 
@@ -32,7 +31,7 @@ pub struct Departure {
     data_dir: PathBuf,
     /// The entries of the data directory that are not the daemon's.
     kept: Vec<PathBuf>,
-    steps: Vec<Step>,
+    steps: Vec<HandBackStep>,
     copies: Result<Vec<PathBuf>, files::Error>,
 }
 
@@ -45,9 +44,9 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     let install = config.database.install();
     let steps = hand_back(config, path).await?;
     // Delete the staged release and the unused release directories.
-    binary::discard(&install).await?;
+    discard_prepared(&install).await?;
     // The empty set and 0 mean that no directory is protected and no spare ones are kept.
-    binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0)?;
+    release_dirs::prune(&install, &BTreeSet::new(), 0)?;
     let binary_path = install.swap_path();
     marker::release(binary_path, &identity.cluster)?;
     remove_control_socket(&config.node.control_socket)?;
@@ -57,7 +56,7 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
         data_dir: dirs.data_dir,
         kept,
         steps,
-        copies: data.as_deref().map_or(Ok(Vec::new()), copies::store_paths),
+        copies: data.as_deref().map_or(Ok(Vec::new()), store_paths),
     })
 }
 
@@ -96,7 +95,7 @@ pub async fn unimported_export(config: &Config, path: &Path) -> Option<PathBuf> 
 pub async fn unacknowledged_losses(config: &Config, path: &Path) -> Vec<LostData> {
     let helper = super::data_helper::helper(config, path);
     // A loss moves from the data checks to the ledger, so the ledger is read last.
-    let mut losses = protection::stored_losses(&helper).await;
+    let mut losses = stored_losses(&helper).await;
     let dirs = DataDirectory::of(config);
     let ledger = LedgerFile::new(&dirs.ledger, &dirs.supervisor).load(&config.node.name);
     for loss in ledger.iter().flat_map(Ledger::unacknowledged_losses) {
@@ -115,9 +114,9 @@ pub fn supervision_warning(config: &Config) -> Option<&'static str> {
 
 /// Returns the database's service to the operator, and keeps the daemon's state. The daemon must not
 /// be running.
-pub async fn hand_back(config: &Config, path: &Path) -> anyhow::Result<Vec<Step>> {
+pub async fn hand_back(config: &Config, path: &Path) -> anyhow::Result<Vec<HandBackStep>> {
     let database = &config.database;
-    let steps = hand_back::run(
+    let steps = run_hand_back(
         host::configured_service(database).and_then(ConfiguredService::into_relocation),
         database.ecosystem(path),
         &database.install(),
@@ -125,7 +124,7 @@ pub async fn hand_back(config: &Config, path: &Path) -> anyhow::Result<Vec<Step>
     .await;
     // This error's message already includes its cause.
     let steps = steps.map_err(anyhow::Error::msg)?;
-    stop_unit::remove(config.node.name.as_str()).await?;
+    secrets::remove_stop_unit(config.node.name.as_str()).await?;
     Ok(steps)
 }
 
@@ -160,13 +159,13 @@ pub fn describe(departures: &[Departure]) -> String {
 }
 
 /// Lists the steps of one host. Those that differ only in their commands are listed once.
-pub fn describe_steps<'a>(steps: impl IntoIterator<Item = &'a Step>) -> Option<String> {
+pub fn describe_steps<'a>(steps: impl IntoIterator<Item = &'a HandBackStep>) -> Option<String> {
     let mut steps = Vec::from_iter(steps);
     steps.sort_by_key(|step| match step {
-        Step::Unlock(_) => 0,
-        Step::Start(_) => 1,
-        Step::KeepLink => 3,
-        Step::DeleteCopy(_) => 4,
+        HandBackStep::Unlock(_) => 0,
+        HandBackStep::Start(_) => 1,
+        HandBackStep::KeepLink => 3,
+        HandBackStep::DeleteCopy(_) => 4,
         _ => 2,
     });
     let steps = Vec::from_iter(steps.iter().map(ToString::to_string));
@@ -215,7 +214,7 @@ mod tests {
             data_dir: PathBuf::new(),
             kept: Vec::new(),
             steps: Vec::new(),
-            copies: copies::store_paths(not_a_directory.path()),
+            copies: store_paths(not_a_directory.path()),
         };
         let text = describe(&[departure]);
         assert!(text.contains("not be listed (failed to list /"), "{text}");

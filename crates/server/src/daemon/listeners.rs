@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, serve_agent_check};
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host::{ReadinessSwitch, serve_agent_check};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, run_blocking};
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
@@ -46,7 +46,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The bound sockets. They are bound before anything else starts, so that a port in use fails
 /// immediately.
-pub struct Listeners {
+pub(crate) struct Listeners {
     api: TcpListener,
     tls: Option<Arc<Certificate>>,
     host_allowlist: AllowedHosts,
@@ -56,7 +56,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    pub async fn bind(config: &Config) -> Result<Self, Error> {
+    pub(crate) async fn bind(config: &Config) -> Result<Self, Error> {
         let listen = &config.listen;
         let tls = match &config.tls {
             None => None,
@@ -138,7 +138,7 @@ fn replace_socket(path: &Path) -> Result<UnixListener, files::Error> {
 }
 
 /// Spawns a task for each listener. They run until `stop` is cancelled.
-pub fn serve(
+pub(crate) fn serve(
     tasks: &mut JoinSet<()>,
     listeners: Listeners,
     member_service: Arc<MemberService>,
@@ -226,7 +226,7 @@ async fn reload_certificate(
             continue;
         };
         let reloading = Arc::clone(&certificate);
-        match files::run_blocking(move || reloading.refresh()).await {
+        match run_blocking(move || reloading.refresh()).await {
             Ok(is_new) => {
                 member_service.set_api_expiry(certificate.expiry());
                 last_error = None;

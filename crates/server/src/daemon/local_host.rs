@@ -12,28 +12,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
-use aegis_updates_host::availability::moved_clients::may_strand_writes;
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::cluster_link::Piece;
-use aegis_updates_host::executor::peer_fetch::{OFFSET_PAST_END, serve_piece};
-use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
-use aegis_updates_host::forecast::Forecaster;
-use aegis_updates_host::protection::catalog::Catalog;
-use aegis_updates_host::protection::preview::DataPreview;
-use aegis_updates_host::protection::sources;
-use aegis_updates_host::shared_binary::{self, Neighbors};
-use aegis_updates_host_database::adapter::{Adapter, Peer};
+use aegis_updates_host::{
+    Catalog, DataPreview, Forecaster, HostPaths, Neighbors, OFFSET_PAST_END, Piece, ReadinessState,
+    ReadinessSwitch, SINGLE_BINARY_RELEASE, has_no_peers, may_strand_writes, serve_piece,
+    shared_binary_warning, source_towards,
+};
+use aegis_updates_host_database::{Adapter, Peer};
 use aegis_updates_host_managers::ProcessManager;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::space::free_space;
-use aegis_updates_host_release::binary::archive::release_dirs;
-use aegis_updates_host_release::binary::fetch::upload::Upload;
-use aegis_updates_host_release::binary::inspect::{Finding, InspectRequest, Inspector};
-use aegis_updates_host_release::binary::{Client, Error, published_digest, require_writable};
-use aegis_updates_host_release::trust;
-use aegis_updates_host_release::trust::VerifiedRepository;
-use aegis_updates_host_release::trust::transport::MetadataSource;
+use aegis_updates_host_os::{files, free_space, proc, run_blocking};
+use aegis_updates_host_release::{
+    BinaryError, Client, InspectRequest, InspectionFinding, Inspector, MetadataSource, TrustError,
+    Upload, VerifiedRepository, published_digest, release_dirs, require_writable,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::strip_escapes;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
@@ -107,8 +97,10 @@ impl LocalHost for DaemonHost {
                 .inspector
                 .finding(&archive_digest(&request.url).unwrap_or(request.sha256));
             let (binary_path, unsupported) = match finding {
-                Some(Finding::Binary { path, .. }) => (Some(path.display().to_string()), None),
-                Some(Finding::Unsupported(why)) => (None, Some(why)),
+                Some(InspectionFinding::Binary { path, .. }) => {
+                    (Some(path.display().to_string()), None)
+                }
+                Some(InspectionFinding::Unsupported(why)) => (None, Some(why)),
                 None => (None, None),
             };
             // A host that installs release directories behind a symlink needs an archive, not a
@@ -167,8 +159,8 @@ impl LocalHost for DaemonHost {
             };
             let mut warnings = Vec::from_iter(warnings.into_iter().map(HostCaution::DataChecks));
             let (install, neighbors) = (self.paths.install.clone(), self.neighbors.clone());
-            let shared = move || shared_binary::preview_warning(install.shared()?, &neighbors());
-            warnings.extend(files::run_blocking(shared).await);
+            let shared = move || shared_binary_warning(install.shared()?, &neighbors());
+            warnings.extend(run_blocking(shared).await);
             warnings
         })
     }
@@ -181,13 +173,13 @@ impl LocalHost for DaemonHost {
             let connect = self.process_manager.clone();
             let settings = timeout(SIZE_TIMEOUT, async {
                 forecaster
-                    .settings(&*files::run_blocking(move || connect()).await.ok()?)
+                    .settings(&*run_blocking(move || connect()).await.ok()?)
                     .await
             });
             let connect = self.process_manager.clone();
             let install = self.paths.install.clone();
             let port = forecaster.port;
-            let save_risk = files::run_blocking(move || {
+            let save_risk = run_blocking(move || {
                 connect()
                     .ok()?
                     .save_risk(proc::find_database(&install, port)?)
@@ -209,7 +201,7 @@ impl LocalHost for DaemonHost {
     fn sources_towards(&self, database: String) -> BoxFuture<'_, Vec<SocketAddr>> {
         Box::pin(async move {
             let launch = async { self.forecaster()?.launch().await }.await;
-            sources::towards(&database, launch.as_ref()).await
+            source_towards(&database, launch.as_ref()).await
         })
     }
 
@@ -225,7 +217,7 @@ impl LocalHost for DaemonHost {
     fn has_no_peers(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             let launch = async { self.forecaster()?.launch().await }.await;
-            sources::has_no_peers(launch.as_ref())
+            has_no_peers(launch.as_ref())
         })
     }
 
@@ -263,7 +255,7 @@ impl LocalHost for DaemonHost {
             // The nested results are the timeout, the task and the download. `Ok(None)` tells the
             // caller that the download is still running.
             match timeout(ARCHIVE_WAIT, download_task).await {
-                Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
+                Ok(Ok(Err(BinaryError::Busy { .. }))) | Err(_) => Ok(None),
                 Ok(finished) => Ok(finished??),
             }
         })
@@ -290,14 +282,14 @@ impl LocalHost for DaemonHost {
         repository: Repository,
         origins: Option<Vec<String>>,
         wall_ms: u64,
-    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+    ) -> BoxFuture<'_, Result<VerifiedRepository, TrustError>> {
         Box::pin(async move {
             // Without an allowlist, verify the stored copy of the metadata instead of downloading
             // it.
             let files = match origins {
                 Some(origins) => MetadataSource::from_client(
                     self.client(origins)
-                        .map_err(|error| trust::Error::Unreadable(format!("{error:#}")))?,
+                        .map_err(|error| TrustError::Unreadable(format!("{error:#}")))?,
                 ),
                 None => MetadataSource::InMemory(repository.metadata.files.clone().into()),
             };
@@ -320,7 +312,7 @@ impl LocalHost for DaemonHost {
     fn database_log(&self, lines: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
         let connect = self.process_manager.clone();
         Box::pin(async move {
-            let manager = files::run_blocking(move || connect()).await?;
+            let manager = run_blocking(move || connect()).await?;
             let log = manager.log_tail(lines).await?;
             Ok(log.iter().map(|line| strip_escapes(line)).collect())
         })
@@ -335,7 +327,7 @@ impl LocalHost for DaemonHost {
     }
 
     fn database_ready(&self) -> bool {
-        self.readiness.current().state == State::Ready
+        self.readiness.current().state == ReadinessState::Ready
     }
 
     fn addresses(&self) -> Option<UpdateAddresses> {
@@ -393,7 +385,7 @@ impl DaemonHost {
 
 /// Returns the leader's probe for the databases of unreachable hosts. If the adapter cannot check
 /// health remotely, a database counts as serving if it accepts a TCP connection.
-pub fn probe(adapter: Arc<Adapter>) -> Probe {
+pub(crate) fn probe(adapter: Arc<Adapter>) -> Probe {
     Arc::new(move |address| {
         let adapter = adapter.clone();
         Box::pin(async move {
@@ -414,8 +406,7 @@ pub fn probe(adapter: Arc<Adapter>) -> Probe {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_release::binary::FetchConfig;
-    use aegis_updates_host_release::trust::Keyring;
+    use aegis_updates_host_release::{FetchConfig, Keyring};
 
     use super::*;
 
@@ -441,7 +432,7 @@ mod tests {
                 database: String::new(),
                 catalog: None,
                 neighbors: Arc::new(Vec::new),
-                readiness: ReadinessSwitch::new(State::Ready, ""),
+                readiness: ReadinessSwitch::new(ReadinessState::Ready, ""),
                 paths: HostPaths {
                     install: path.join("server").into(),
                     artifacts: path.clone(),

@@ -6,9 +6,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::{Credentials, Retry, explain_unavailable};
-use aegis_updates_host_os::storage::files::read_pem;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_database::aegis::{Credentials, Retry, explain_unavailable};
+use aegis_updates_host_os::files::read_pem;
+use aegis_updates_host_os::shell_quote;
 use aegis_updates_http_client::{self as http_client, TlsTrust, TrustedCertificates, root_cause};
 use anyhow::{Context as _, anyhow};
 use reqwest::redirect::Policy;
@@ -108,7 +108,7 @@ pub async fn test(
 }
 
 /// Tests the configured login. If it does not work, returns the problem and how to fix it.
-pub async fn check(config: &Config, config_path: &Path) -> Option<String> {
+pub(crate) async fn check(config: &Config, config_path: &Path) -> Option<String> {
     let configured = config.database.credentials_file.as_deref();
     let added = DataDirectory::of(config).first_administrator();
     let file = configured.or(added.exists().then_some(&added));

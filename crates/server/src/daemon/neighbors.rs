@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use aegis_updates_host::shared_binary::{Neighbor, Neighbors};
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host::{Neighbor, Neighbors};
+use aegis_updates_host_os::{MutexExt as _, files};
 
 use super::host;
 use super::identity::Identity;

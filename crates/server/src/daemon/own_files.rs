@@ -7,8 +7,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::storage::{files, guarded};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, guarded};
 
 const POSTRM: &str = include_str!("../../../../deploy/debian/postrm");
 
@@ -26,7 +26,7 @@ enum Entry {
 }
 
 impl OwnDirectory {
-    pub fn root(data_dir: &Path) -> Self {
+    pub(crate) fn root(data_dir: &Path) -> Self {
         Self {
             path: data_dir.to_owned(),
             prefix: String::new(),
@@ -34,7 +34,7 @@ impl OwnDirectory {
     }
 
     #[must_use]
-    pub fn join(&self, name: &str) -> Self {
+    pub(crate) fn join(&self, name: &str) -> Self {
         Self {
             path: self.path.join(name),
             prefix: format!("{}{name}/", self.prefix),
@@ -42,14 +42,14 @@ impl OwnDirectory {
     }
 
     /// Whether the directory has entries, none of which is the daemon's. Blocking.
-    pub fn is_foreign(&self) -> bool {
+    pub(crate) fn is_foreign(&self) -> bool {
         let entries = self.entries().unwrap_or_default();
         !entries.is_empty() && entries.iter().all(|it| matches!(it, Entry::Foreign(_)))
     }
 
     /// Deletes the daemon's files other than `kept`, and each directory that this empties. Returns
     /// the entries that remain. Blocking.
-    pub fn remove(&self, kept: &[PathBuf]) -> Result<Vec<PathBuf>, files::Error> {
+    pub(crate) fn remove(&self, kept: &[PathBuf]) -> Result<Vec<PathBuf>, files::Error> {
         let mut remaining = Vec::new();
         for entry in self.entries()? {
             match entry {

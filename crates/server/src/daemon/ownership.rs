@@ -3,10 +3,9 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_managers::service::detect::is_watched_by_pm2;
+use aegis_updates_host_managers::is_watched_by_pm2;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{proc, run_blocking};
 use tokio::time::sleep;
 
 use super::host;
@@ -18,7 +17,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 ///
 /// It waits while PM2 watches the database's files, because PM2 would restart the database when the
 /// marker appears. No roll can start in that state either.
-pub fn claim(config: &Config, cluster: &str) -> Result<bool, marker::Error> {
+pub(crate) fn claim(config: &Config, cluster: &str) -> Result<bool, marker::Error> {
     let install = config.database.install();
     let database = proc::find_database(&install, host::port(config).unwrap_or_default());
     if database.is_some_and(is_watched_by_pm2) {
@@ -47,7 +46,7 @@ pub(crate) async fn claim_when_possible(config: &Config, cluster: &str) {
     loop {
         sleep(RETRY_INTERVAL).await;
         let (config, cluster) = (config.clone(), cluster.to_owned());
-        match files::run_blocking(move || claim(&config, &cluster)).await {
+        match run_blocking(move || claim(&config, &cluster)).await {
             Ok(false) => {}
             Ok(true) => return,
             Err(error) => return tracing::error!(%error, "failed to claim the database"),

@@ -3,9 +3,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_database::adapter::http::{CommandRunner, Environment};
-use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_database::AdapterError;
+use aegis_updates_host_database::http::{CommandRunner, Environment};
+use aegis_updates_host_os::files::io_context;
 
 use super::host::{Error, lookup_user, read_environment};
 use crate::config::database::{Database, Http, Manager};
@@ -24,7 +24,7 @@ pub(super) fn runner(database: &Database, settings: &Http) -> Result<CommandRunn
     let owner = database.user.as_deref().map(lookup_user).transpose()?;
     // Only the built-in supervisor is known to run the database as the daemon's user.
     if owner.is_none() && own_user == 0 && database.manager != Some(Manager::Own) {
-        return Err(Error::Adapter(adapter::Error::BadSetting {
+        return Err(Error::Adapter(AdapterError::BadSetting {
             setting: "user",
             why: "is required, because the commands in [database.http] run as the database's user"
                 .to_owned(),
@@ -39,14 +39,14 @@ pub(super) fn runner(database: &Database, settings: &Http) -> Result<CommandRunn
 
 /// Reads the environment file of a running daemon. `status` shows the error, so it must not quote
 /// the file.
-pub(super) fn reload_secrets(path: &Path) -> Result<Environment, adapter::Error> {
+pub(super) fn reload_secrets(path: &Path) -> Result<Environment, AdapterError> {
     read_secrets(path).map_err(|error| {
         let why = match error {
             Error::Adapter(error) => return error,
             Error::Environment { problem, .. } => format!("has an error in line {}", problem.line),
             error => format!("is not usable: {error}"),
         };
-        adapter::Error::Credentials {
+        AdapterError::Credentials {
             path: path.to_owned(),
             why,
         }
@@ -56,7 +56,7 @@ pub(super) fn reload_secrets(path: &Path) -> Result<Environment, adapter::Error>
 fn read_secrets(path: &Path) -> Result<Environment, Error> {
     let metadata = path.metadata().map_err(io_context("read", path));
     if metadata.map_err(Error::Io)?.mode() & 0o077 != 0 {
-        return Err(Error::Adapter(adapter::Error::Credentials {
+        return Err(Error::Adapter(AdapterError::Credentials {
             path: path.to_owned(),
             why: format!(
                 "is accessible to other users. Run `chmod 600 {}`",

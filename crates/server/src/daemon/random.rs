@@ -5,6 +5,6 @@
     clippy::disallowed_methods,
     reason = "secrets must not be repeatable from a seed"
 )]
-pub fn bytes() -> [u8; 32] {
+pub(crate) fn bytes() -> [u8; 32] {
     rand::random()
 }

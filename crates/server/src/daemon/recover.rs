@@ -9,7 +9,7 @@
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::lock::ExecutorLock;
+use aegis_updates_host_os::ExecutorLock;
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::pki::{Authority, Credentials, Request};

@@ -6,11 +6,8 @@
 
 use std::time::Duration;
 
-use aegis_updates_host::agent::ledger_file;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host_os::process::lock;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host::{LedgerError, LedgerFile};
+use aegis_updates_host_os::{ExecutorLock, LockError, files};
 use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_node::host_machine::Ledger;
@@ -42,9 +39,9 @@ pub(crate) struct FormerMember {
 pub enum Error {
     /// This host's daemon, or an action that it started, still holds the daemon's lock file.
     #[error("stop the daemon on this host before rejoining; the database will keep running ({0})")]
-    DaemonRunning(lock::Error),
+    DaemonRunning(LockError),
     #[error("{0}")]
-    Ledger(ledger_file::Error),
+    Ledger(LedgerError),
     #[error("{0}: {cause}", cause = .0.source)]
     Store(files::Error),
     #[error("{0}")]

@@ -6,10 +6,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host::availability::readiness::ReadinessSwitch;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::storage::json_file;
-use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_host::ReadinessSwitch;
+use aegis_updates_host_os::{BootClock, ProcessIdentity, json_file};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
@@ -55,7 +53,12 @@ pub(crate) fn hold_after_boot(switch: &ReadinessSwitch, data_dir: &Path) -> bool
 }
 
 /// Updates `switch` until the future is dropped.
-pub async fn run(replica: Replica, node: NodeName, switch: ReadinessSwitch, has_rebooted: bool) {
+pub(crate) async fn run(
+    replica: Replica,
+    node: NodeName,
+    switch: ReadinessSwitch,
+    has_rebooted: bool,
+) {
     let started_at = Instant::now();
     let mut changes = replica.published().watch_index();
     let mut has_caught_up = false;

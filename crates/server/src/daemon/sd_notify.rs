@@ -6,7 +6,7 @@ use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-pub fn ready() {
+pub(crate) fn ready() {
     let Some(socket_name) = std::env::var_os("NOTIFY_SOCKET") else {
         return;
     };

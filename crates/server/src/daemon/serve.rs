@@ -12,18 +12,12 @@ use aegis_updates_cluster::state_machine::commands::{
     Command, FormCluster, RecoverCluster, UpdateAddresses,
 };
 use aegis_updates_cluster::state_machine::state;
-use aegis_updates_host::agent::ledger_file;
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::cluster_link::ClusterLink;
-use aegis_updates_host::executor;
-use aegis_updates_host::protection::catalog::Catalog;
-use aegis_updates_host::protection::preview::DataPreview;
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_release::binary::inspect::Inspector;
-use aegis_updates_host_release::binary::install::private_copy;
-use aegis_updates_host_release::trust::Keyring;
+use aegis_updates_host::{
+    Catalog, ClusterLink, DataPreview, HostPaths, LedgerFile, ReadinessState, ReadinessSwitch,
+};
+use aegis_updates_host_database::Adapter;
+use aegis_updates_host_os::{run_blocking, start_lock};
+use aegis_updates_host_release::{Inspector, Keyring, replace_with_copy};
 use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_model::base::version::Supported;
 use aegis_updates_raft::application::Node as RaftNode;
@@ -89,21 +83,24 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     super::damage::check_before_start(&config)?;
     let mut identity = identity(&config, &options).await?;
     clone_check::check(&config, &identity).await?;
-    private_copy::replace_with_copy(&config.database.install()).map_err(Error::Files)?;
+    replace_with_copy(&config.database.install()).map_err(Error::Files)?;
     let is_claimed = ownership::claim(&config, &identity.cluster).map_err(Error::Marker)?;
     let adapter = host::adapter(&config).map_err(Error::Host)?;
     // The ledger is the host agent's durable record of its progress.
-    let ledger = ledger_file::LedgerFile::new(&dirs.ledger, &dirs.supervisor);
+    let ledger = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
     let initial_ledger = ledger.load(&config.node.name).map_err(Error::Ledger)?;
     super::certificates::renew_if_expired(&config, &identity);
     let listeners = Listeners::bind(&config).await?;
     // Use the ledger's last readiness until the first probe, so that a daemon restart does not
     // affect the load balancer.
     let readiness_switch = if initial_ledger.ready {
-        ReadinessSwitch::new(State::Ready, "the node was ready before the daemon started")
+        ReadinessSwitch::new(
+            ReadinessState::Ready,
+            "the node was ready before the daemon started",
+        )
     } else {
         ReadinessSwitch::new(
-            State::Drained,
+            ReadinessState::Drained,
             "the node was drained before the daemon started",
         )
     };
@@ -225,7 +222,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
 
 /// Lets the process manager restart a failed database whose rollback awaits its next exit. Without a
 /// daemon, the lock would keep that database down.
-async fn release_start_lock(config: &Config, ledger: ledger_file::LedgerFile) {
+async fn release_start_lock(config: &Config, ledger: LedgerFile) {
     let node = config.node.name.clone();
     let install = config.database.install();
     let release = move || -> anyhow::Result<()> {
@@ -600,8 +597,8 @@ async fn shutdown_signal() {
 }
 
 /// Returns the paths and download settings with which this host installs releases.
-pub(super) fn executor_paths(config: &Config, dirs: &DataDirectory) -> executor::HostPaths {
-    executor::HostPaths {
+pub(super) fn executor_paths(config: &Config, dirs: &DataDirectory) -> HostPaths {
+    HostPaths {
         install: config.database.install(),
         artifacts: dirs.artifacts.clone(),
         backups: dirs.backups.clone(),

@@ -3,10 +3,9 @@
 
 use std::path::Path;
 
-use aegis_updates_host::protection::catalog::Catalog;
-use aegis_updates_host::protection::secrets::stop_export;
-use aegis_updates_host::protection::secrets::stop_unit::{self, StopUnit, TIME_LIMIT};
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host::secrets::{STOP_TIME_LIMIT, StopUnit};
+use aegis_updates_host::{Catalog, secrets};
+use aegis_updates_host_os::Launch;
 use anyhow::Context as _;
 use tokio::time::timeout;
 
@@ -37,7 +36,7 @@ pub(super) fn unit(config: &Config, path: &Path) -> Option<StopUnit> {
 
 /// Whether the configuration asks for an export that a shutdown would not make yet.
 pub fn is_pending(config: &Config) -> bool {
-    config.database.exports_at_shutdown() && !stop_unit::exists(config.node.name.as_str())
+    config.database.exports_at_shutdown() && !secrets::has_stop_unit(config.node.name.as_str())
 }
 
 /// Runs `aegis-updates export-secrets`.
@@ -47,7 +46,7 @@ pub async fn run(path: &Path) -> anyhow::Result<()> {
         .ok()
         .context("the configuration is invalid")?;
     let (helper, database) = (data_helper::helper(&config, path), &config.database);
-    if !database.exports_at_shutdown() || stop_export::is_planned(&helper).await {
+    if !database.exports_at_shutdown() || secrets::is_stop_planned(&helper).await {
         return Ok(());
     }
     let catalog = Catalog {
@@ -57,8 +56,8 @@ pub async fn run(path: &Path) -> anyhow::Result<()> {
     };
     let (install, port) = (database.install(), host::port(&config).unwrap_or_default());
     let exported = timeout(
-        TIME_LIMIT,
-        Box::pin(stop_export::run(&catalog, &install, port)),
+        STOP_TIME_LIMIT,
+        Box::pin(secrets::export_at_stop(&catalog, &install, port)),
     )
     .await;
     Ok(exported.context("the database did not respond in time")??)
@@ -111,12 +110,12 @@ pub(super) async fn check(
         })
     } else if database.carry_secrets == Some(false) {
         empties("`database.carry_secrets` forbids an export")
-    } else if database.exports_at_shutdown() && stop_unit::exists(config.node.name.as_str()) {
+    } else if database.exports_at_shutdown() && secrets::has_stop_unit(config.node.name.as_str()) {
         // A second attempt would bring the account closer to a lockout.
         if has_login_failed {
             empties("The export cannot log in; fix the login first")
         } else {
-            let obstacle = stop_export::find_obstacle(adapter.as_aegis().ok()?).await;
+            let obstacle = secrets::find_export_obstacle(adapter.as_aegis().ok()?).await;
             obstacle.map(|it| format!("a reboot or `systemctl restart` loses {it}"))
         }
     } else {

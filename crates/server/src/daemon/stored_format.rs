@@ -1,9 +1,9 @@
 //! Checks, migrates and records the stored format of a data directory, which is the version of its
 //! on-disk layout.
 
+use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::{json_file, run_blocking};
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_raft::store;
 
@@ -15,7 +15,7 @@ use crate::migration::{self, Error, HostPaths};
 
 /// Rejects a data directory that a newer release wrote, and migrates one in stored format 1. Call
 /// this before opening the Raft store or the ledger. Blocking.
-pub fn prepare(config: &Config) -> Result<(), Error> {
+pub(crate) fn prepare(config: &Config) -> Result<(), Error> {
     let dirs = DataDirectory::of(config);
     for directory in [
         &dirs.data_dir,
@@ -54,7 +54,7 @@ pub(crate) async fn record_when_finalized(config: Config, replica: Replica) {
             return;
         }
     }
-    let recorded = files::run_blocking(move || {
+    let recorded = run_blocking(move || {
         let raft = DataDirectory::of(&config).raft;
         store::raise_format(&raft).map_err(io_context("record the stored format in", &raft))?;
         marker::add_format(config.database.install().swap_path())

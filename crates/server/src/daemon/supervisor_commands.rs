@@ -9,15 +9,14 @@ use std::io;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, proc};
 
 use super::unit_environment;
 
 /// Returns the commands to try in order: a transient systemd unit if possible, then a detached
 /// process.
-pub fn candidates(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
+pub(crate) fn candidates(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
     let program = std::env::current_exe().map_err(io_context(
         "find this program in",
         Path::new("/proc/self/exe"),
@@ -48,7 +47,7 @@ fn can_create_unit() -> bool {
 /// Returns the `systemd-run` prefix that runs a command outside the daemon's sandbox, or `None`
 /// unless the daemon is a systemd service that runs as root. It creates a service unit, because a
 /// scope unit would inherit the sandbox.
-pub fn transient_unit() -> Option<Vec<OsString>> {
+pub(crate) fn transient_unit() -> Option<Vec<OsString>> {
     static PREFIX: OnceLock<io::Result<Vec<OsString>>> = OnceLock::new();
     if !can_create_unit() {
         return None;

@@ -6,10 +6,9 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use aegis_updates_host_managers::service::systemd::drop_in_command;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_managers::systemd::drop_in_command;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, shell_quote};
 
 use crate::config::{Config, DEFAULT_PATH};
 

@@ -43,7 +43,7 @@ pub(crate) fn conceal(settings: Vec<String>) -> io::Result<Vec<String>> {
 
 /// Splits the value of an `Environment=` setting. Numeric escape sequences are not decoded.
 fn assignments(list: &str) -> Vec<(String, String)> {
-    let words = aegis_updates_host_managers::service::systemd::words(list);
+    let words = aegis_updates_host_managers::systemd::split_words(list);
     let pairs = words.iter().filter_map(|word| word.split_once('='));
     pairs
         .map(|(name, value)| (name.to_owned(), value.replace("%%", "%")))

@@ -7,17 +7,12 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aegis_updates_host::agent::driver::Driver;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::availability::readiness::ReadinessSwitch;
-use aegis_updates_host::cluster_link::ClusterLink;
-use aegis_updates_host::executor::{Executor, HookRunner};
-use aegis_updates_host::protection::Standby;
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_managers as managers;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_host::{
+    ClusterLink, Driver, Executor, HookRunner, LedgerFile, ReadinessSwitch, Standby,
+};
+use aegis_updates_host_database::Adapter;
+use aegis_updates_host_managers::ManagerError;
+use aegis_updates_host_os::{BootClock, ExecutorLock, run_blocking};
 use aegis_updates_node::host_machine::{Host, Ledger};
 use tokio::sync::watch;
 
@@ -63,7 +58,7 @@ impl Worker<'_> {
         match process.ensure_manager_running().await {
             Ok(_) => {}
             // The running database is not the configured one, which retrying cannot fix.
-            Err(error @ managers::Error::ForeignDatabase { .. }) => {
+            Err(error @ ManagerError::ForeignDatabase { .. }) => {
                 return Err(Error::Process(error));
             }
             // The driver keeps retrying, and reports the database as down in the meantime.

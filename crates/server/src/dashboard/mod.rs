@@ -53,7 +53,7 @@ const FILES: [(&str, &str, &str); 8] = [
     ),
 ];
 
-pub fn router() -> Router {
+pub(crate) fn router() -> Router {
     FILES
         .into_iter()
         .fold(Router::new(), |router, (path, content_type, text)| {

@@ -31,7 +31,7 @@ use super::route::{JSON, Route};
 use super::state::ApiState;
 use crate::control::service;
 
-pub type HandlerResult = Result<Response<Body>, Problem>;
+pub(crate) type HandlerResult = Result<Response<Body>, Problem>;
 
 /// An authenticated and authorized request, with helpers to read the cluster state and submit
 /// commands for its caller.
@@ -55,7 +55,7 @@ pub struct Call {
 pub struct Query(BTreeMap<String, String>);
 
 /// Builds a JSON response.
-pub fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
+pub(crate) fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
     // Responses are plain data with string keys, so serialization cannot fail.
     let body = serde_json::to_vec(body).unwrap_or_default();
     let mut response = typed_response(JSON, Body::from(body));
@@ -75,21 +75,21 @@ pub(crate) fn typed_response(content_type: &'static str, body: Body) -> Response
 
 impl Call {
     /// Parses the `{id}` path parameter.
-    pub fn plan(&self) -> Result<PlanId, Problem> {
+    pub(crate) fn plan(&self) -> Result<PlanId, Problem> {
         plan_id(self.param("id"))
     }
 
     /// Parses the `{node}` path parameter.
-    pub fn node(&self) -> Result<NodeName, Problem> {
+    pub(crate) fn node(&self) -> Result<NodeName, Problem> {
         node_name(self.param("node"))
     }
 
-    pub fn param(&self, name: &str) -> &str {
+    pub(crate) fn param(&self, name: &str) -> &str {
         self.params.get(name).map_or("", String::as_str)
     }
 
     /// Reads the cluster state with the requested consistency, which defaults to linearizable.
-    pub async fn read(&self) -> Result<StateRead, Problem> {
+    pub(crate) async fn read(&self) -> Result<StateRead, Problem> {
         Ok(self.api.core.read(self.query.consistency()?).await?)
     }
 
@@ -98,7 +98,7 @@ impl Call {
     /// The deadline is the longest that a request may wait without a quorum, measured from its
     /// arrival. Use this for work after the first read or write, which may already have used all of
     /// that time.
-    pub async fn before_deadline<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn before_deadline<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let deadline = self.arrived + self.api.core.response_timeout();
         timeout_at(deadline, future).await.ok()
     }
@@ -106,7 +106,7 @@ impl Call {
     /// Reads a state that includes this request's writes, and returns it with `true`. If no quorum
     /// confirms the read in time, returns the local state with `false`. A committed write stays
     /// committed either way.
-    pub async fn read_back(&self) -> Result<(StateRead, bool), Problem> {
+    pub(crate) async fn read_back(&self) -> Result<(StateRead, bool), Problem> {
         let core = &self.api.core;
         match self
             .before_deadline(core.read(Consistency::Linearizable))
@@ -118,21 +118,24 @@ impl Call {
     }
 
     /// Returns the leader's view of every host, or an empty map if it does not respond in time.
-    pub async fn hosts(&self) -> Hosts {
+    pub(crate) async fn hosts(&self) -> Hosts {
         self.before_deadline(self.api.core.hosts())
             .await
             .unwrap_or_default()
     }
 
     /// Submits the request's main command under its idempotency key.
-    pub async fn submit(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
+    pub(crate) async fn submit(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
         self.submit_keyed(command.into(), self.idempotency_key.clone())
             .await
     }
 
     /// Submits an auxiliary command without the idempotency key, which is reserved for the
     /// request's main command.
-    pub async fn submit_unkeyed(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
+    pub(crate) async fn submit_unkeyed(
+        &self,
+        command: impl Into<Command>,
+    ) -> Result<Reply, Problem> {
         self.submit_keyed(command.into(), None).await
     }
 
@@ -152,7 +155,7 @@ impl Call {
 
     /// Stores the `Idempotency-Key` of a write, with a digest of the method, URI and body. The
     /// digest detects a key that is reused for a different request.
-    pub fn set_idempotency_key(&mut self, body: &[u8]) -> Result<(), Problem> {
+    pub(crate) fn set_idempotency_key(&mut self, body: &[u8]) -> Result<(), Problem> {
         let header_value = self.headers.get("idempotency-key");
         let Some(header_value) = header_value.filter(|_| self.method != Method::GET) else {
             return Ok(());
@@ -179,7 +182,7 @@ impl Call {
     }
 
     /// Returns the plan revision in the `If-Match` header, if there is one.
-    pub fn if_match(&self) -> Result<Option<u64>, Problem> {
+    pub(crate) fn if_match(&self) -> Result<Option<u64>, Problem> {
         let Some(header_value) = self.headers.get(header::IF_MATCH) else {
             return Ok(None);
         };
@@ -191,7 +194,7 @@ impl Call {
 }
 
 /// Parses the `X-Reason` header as UTF-8.
-pub fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+pub(crate) fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(header_value) = headers.get("x-reason") else {
         return Ok(None);
     };
@@ -232,12 +235,12 @@ impl Query {
         Ok(Self(parameters))
     }
 
-    pub fn text(&self, name: &str) -> Option<&str> {
+    pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.0.get(name).map(String::as_str)
     }
 
     /// Parses the parameter `name`, if present. An invalid value is reported as an error of `kind`.
-    pub fn parsed<T: FromStr<Err: Display>>(
+    pub(crate) fn parsed<T: FromStr<Err: Display>>(
         &self,
         name: &str,
         kind: Kind,
@@ -250,7 +253,7 @@ impl Query {
             .map_err(|error| kind.problem(format!("invalid query parameter `{name}`: {error}")))
     }
 
-    pub fn consistency(&self) -> Result<Consistency, Problem> {
+    pub(crate) fn consistency(&self) -> Result<Consistency, Problem> {
         let Some(text) = self.text("consistency") else {
             return Ok(Consistency::Linearizable);
         };
@@ -266,7 +269,7 @@ impl Query {
     }
 
     /// Returns the page size: 100 by default, and at most 1,000.
-    pub fn limit(&self) -> Result<usize, Problem> {
+    pub(crate) fn limit(&self) -> Result<usize, Problem> {
         let requested: Option<usize> = self.parsed("limit", Kind::MalformedParameter)?;
         match requested.unwrap_or(100) {
             limit @ 1..=1_000 => Ok(limit),
@@ -277,7 +280,7 @@ impl Query {
     }
 }
 
-pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
+pub(crate) fn plan_id(text: &str) -> Result<PlanId, Problem> {
     // Clients of the Aegis database's own updater send plan IDs as UUIDs. No plan here has that
     // form, so report "not found" instead of a syntax error.
     let is_hex = |part: &str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -292,7 +295,7 @@ pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
     })
 }
 
-pub fn node_name(text: &str) -> Result<NodeName, Problem> {
+pub(crate) fn node_name(text: &str) -> Result<NodeName, Problem> {
     text.parse().map_err(|_| {
         Kind::MalformedName.problem(format!("`{}` is not a valid name", truncate_input(text)))
     })
@@ -320,7 +323,7 @@ pub(crate) fn parse_node_names(names: &[String]) -> Result<BTreeSet<NodeName>, P
     Ok(set)
 }
 
-pub fn duration(text: &str) -> Result<Millis, Problem> {
+pub(crate) fn duration(text: &str) -> Result<Millis, Problem> {
     let to_problem = |error: MalformedDuration| Kind::MalformedDuration.problem(error.to_string());
     text.parse().map_err(to_problem)
 }
@@ -336,7 +339,7 @@ pub(crate) fn check_duration_range(time: Millis, longest: Millis) -> Result<Mill
     Err(problem.help(format!("use a duration of up to {longest}")))
 }
 
-pub fn malformed_body(error: &serde_json::Error) -> Problem {
+pub(crate) fn malformed_body(error: &serde_json::Error) -> Problem {
     let text = error.to_string();
     if text.starts_with("unknown field") {
         return Kind::UnknownField.problem(text);

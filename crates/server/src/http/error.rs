@@ -22,7 +22,7 @@ pub struct Problem {
 }
 
 impl Problem {
-    pub fn new(
+    pub(crate) fn new(
         status: StatusCode,
         code: &str,
         error: impl Into<String>,
@@ -43,19 +43,19 @@ impl Problem {
     }
 
     /// Replaces the error code's default remedy with a more specific one.
-    pub fn help(mut self, remedy: impl Into<String>) -> Self {
+    pub(crate) fn help(mut self, remedy: impl Into<String>) -> Self {
         self.body.remedy = remedy.into();
         self
     }
 
-    pub fn retry_after(self, seconds: u64) -> Self {
+    pub(crate) fn retry_after(self, seconds: u64) -> Self {
         Self {
             retry_after_s: Some(seconds),
             ..self
         }
     }
 
-    pub fn into_response(self) -> Response<Body> {
+    pub(crate) fn into_response(self) -> Response<Body> {
         let mut response = call::json(self.status, &self.body);
         let headers = response.headers_mut();
         if let Some(seconds) = self.retry_after_s {

@@ -12,21 +12,21 @@
 //! This layer knows nothing about Raft. It reads the cluster state and submits commands through
 //! `control::service::Service`.
 
-pub mod middleware;
-pub mod openapi;
-pub mod router;
-pub mod routes;
-pub mod state;
-pub mod transport;
+pub(crate) mod middleware;
+pub(crate) mod openapi;
+pub(crate) mod router;
+pub(crate) mod routes;
+pub(crate) mod state;
+pub(crate) mod transport;
 
-pub mod call;
-pub mod error;
-pub mod error_kind;
+pub(crate) mod call;
+pub(crate) mod error;
+pub(crate) mod error_kind;
 mod field_length;
 pub(crate) mod parameters;
-pub mod rejection_status;
-pub mod route;
+pub(crate) mod rejection_status;
+pub(crate) mod route;
 
 mod response_cache;
 
-pub mod probes;
+pub(crate) mod probes;

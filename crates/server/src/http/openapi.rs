@@ -55,14 +55,14 @@ const PATH_PARAMETERS: [(&str, SchemaRef); 11] = [
 
 type Schemas = BTreeMap<String, RefOr<Schema>>;
 
-pub async fn serve() -> Response<Body> {
+pub(crate) async fn serve() -> Response<Body> {
     static DOCUMENT: OnceLock<String> = OnceLock::new();
     // The document is plain data with string keys, so serialization cannot fail.
     let document = DOCUMENT.get_or_init(|| document().to_json().unwrap_or_default());
     typed_response(JSON, Body::from(document.as_str()))
 }
 
-pub fn document() -> OpenApi {
+pub(crate) fn document() -> OpenApi {
     let schemas = schemas();
     let mut paths = Paths::new();
     for route in ROUTES.iter() {

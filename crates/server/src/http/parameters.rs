@@ -18,22 +18,23 @@ use utoipa::{PartialSchema, ToSchema};
 use super::route::SchemaRef;
 
 /// A query parameter's name and schema.
-pub type Parameter = (&'static str, SchemaRef);
+pub(crate) type Parameter = (&'static str, SchemaRef);
 
 const CONSISTENCY: Parameter = ("consistency", SchemaRef::of::<Consistency>());
 const LIMIT: Parameter = ("limit", SchemaRef::of::<Limit>());
 
 /// The parameters of any route that reads the replicated state.
-pub const READ: &[Parameter] = &[CONSISTENCY];
-pub const CLUSTER: &[Parameter] = &[CONSISTENCY, ("digest", SchemaRef::of::<BooleanParameter>())];
-pub const PLANS: &[Parameter] = &[
+pub(crate) const READ: &[Parameter] = &[CONSISTENCY];
+pub(crate) const CLUSTER: &[Parameter] =
+    &[CONSISTENCY, ("digest", SchemaRef::of::<BooleanParameter>())];
+pub(crate) const PLANS: &[Parameter] = &[
     CONSISTENCY,
     LIMIT,
     ("cursor", SchemaRef::of::<PlanId>()),
     ("status", SchemaRef::of::<PlanStatus>()),
 ];
-pub const FAMILY: Parameter = ("family", SchemaRef::of::<Family>());
-pub const JOURNAL: &[Parameter] = &[
+pub(crate) const FAMILY: Parameter = ("family", SchemaRef::of::<Family>());
+pub(crate) const JOURNAL: &[Parameter] = &[
     FAMILY,
     LIMIT,
     ("cursor", SchemaRef::of::<JournalCursor>()),
@@ -46,9 +47,9 @@ pub const JOURNAL: &[Parameter] = &[
     ("brief", SchemaRef::of::<BooleanParameter>()),
     ("overview", SchemaRef::of::<BooleanParameter>()),
 ];
-pub const UPLOAD: &[Parameter] = &[("version", SchemaRef::of::<Version>())];
-pub const LOG: &[Parameter] = &[LIMIT];
-pub const WAIT: &[Parameter] = &[("wait", SchemaRef::of::<Millis>())];
+pub(crate) const UPLOAD: &[Parameter] = &[("version", SchemaRef::of::<Version>())];
+pub(crate) const LOG: &[Parameter] = &[LIMIT];
+pub(crate) const WAIT: &[Parameter] = &[("wait", SchemaRef::of::<Millis>())];
 
 /// The schema of a boolean parameter, which defaults to false.
 struct BooleanParameter;

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use axum::body::{Body, Bytes, to_bytes};
 use axum::http::{Method, Response, header};
 use tokio::sync::OnceCell;
@@ -45,7 +45,7 @@ impl ResponseCache {
 
 /// Runs the route's handler, or reuses a cached response if the request allows it. The request must
 /// already be authorized.
-pub async fn handle(route: &Route, call: Call, body: Body) -> HandlerResult {
+pub(crate) async fn handle(route: &Route, call: Call, body: Body) -> HandlerResult {
     let cache_control = call.headers.get(header::CACHE_CONTROL);
     let allows_cached = cache_control.is_some_and(|cache_control| cache_control == "max-age=1");
     if !(allows_cached && route.method == Method::GET && PATHS.contains(&route.path)) {

@@ -6,7 +6,7 @@
 use std::future::Future;
 
 use aegis_updates_api::{EmptyBody, Success};
-use aegis_updates_host_os::storage::text;
+use aegis_updates_host_os::text;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::limits::BACKUP_SIZE_MAX;
 use axum::body::{Body, Bytes};
@@ -46,7 +46,7 @@ pub struct Route {
 
 impl Route {
     /// Returns whether a caller with `role` may use this route.
-    pub fn allows(&self, role: Role) -> bool {
+    pub(crate) fn allows(&self, role: Role) -> bool {
         match role {
             Role::Cache => {
                 self.path.starts_with("/cache/") || ["/whoami", "/journal"].contains(&self.path)
@@ -75,8 +75,8 @@ pub struct ResponseSpec {
     pub has_etag: bool,
 }
 
-pub const JSON: &str = "application/json";
-pub const BYTES: &str = "application/octet-stream";
+pub(crate) const JSON: &str = "application/json";
+pub(crate) const BYTES: &str = "application/octet-stream";
 pub(crate) const EVENTS: &str = "text/event-stream";
 
 /// A type that a handler can take as its request body. The body is passed in unread, so that JSON
@@ -98,13 +98,13 @@ pub trait Respond: Send + 'static {
 
 /// A response with status `STATUS` if the request did something new, and 200 if it had already been
 /// done.
-pub struct Created<const STATUS: u16, T> {
+pub(crate) struct Created<const STATUS: u16, T> {
     pub is_new: bool,
     pub body: T,
 }
 
 /// A response with the plan's revision as its `ETag`.
-pub struct WithEtag<T> {
+pub(crate) struct WithEtag<T> {
     pub revision: u64,
     pub body: T,
 }
@@ -159,7 +159,7 @@ macro_rules! routes {
         $method:ident $path:literal $role:ident $summary:literal $handler:path
         $(, $with:ident($($argument:expr)?))*;
     )*) => {
-        pub fn routes() -> Vec<$crate::http::route::Route> {
+        pub(crate) fn routes() -> Vec<$crate::http::route::Route> {
             use aegis_updates_model::access::principal::Role;
             vec![$(
                 $(#[$when])*
@@ -202,11 +202,11 @@ impl Route {
         }
     }
 
-    pub fn query(self, query: &'static [Parameter]) -> Self {
+    pub(crate) fn query(self, query: &'static [Parameter]) -> Self {
         Self { query, ..self }
     }
 
-    pub fn accepts_if_match(self) -> Self {
+    pub(crate) fn accepts_if_match(self) -> Self {
         Self {
             accepts_if_match: true,
             ..self
@@ -231,7 +231,7 @@ impl SchemaRef {
         }
     }
 
-    pub fn reference(self) -> RefOr<Schema> {
+    pub(crate) fn reference(self) -> RefOr<Schema> {
         Ref::from_schema_name((self.name)()).into()
     }
 }

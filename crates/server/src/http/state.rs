@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_cluster::cache::local::Cache;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::access::principal::Principal;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
@@ -87,7 +87,10 @@ impl ApiState {
 
     /// Counts a new event stream against the member's and the principal's limits. Returns `None`
     /// if either is reached.
-    pub fn acquire_watcher(&self, principal: &Principal) -> Option<[OwnedSemaphorePermit; 2]> {
+    pub(crate) fn acquire_watcher(
+        &self,
+        principal: &Principal,
+    ) -> Option<[OwnedSemaphorePermit; 2]> {
         let mut shares = self.watchers_by_principal.locked();
         shares.retain(|_, share| share.available_permits() < WATCHERS_PER_PRINCIPAL_MAX);
         let share = shares
@@ -99,7 +102,7 @@ impl ApiState {
 
     /// Counts one request against the caller's rate limit. Unauthenticated callers (`None`) share
     /// one bucket.
-    pub fn check_rate_limit(&self, caller: Option<&Principal>) -> Result<(), Problem> {
+    pub(crate) fn check_rate_limit(&self, caller: Option<&Principal>) -> Result<(), Problem> {
         let bucket = caller.map_or_else(|| "nobody".to_owned(), Principal::to_string);
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut limiter = self.limiter.locked();

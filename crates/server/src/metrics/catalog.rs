@@ -18,7 +18,7 @@ pub struct Metric {
 /// Defines a `Metric` constant for each entry of the form `CONSTANT "name" [labels] "help";`.
 macro_rules! catalog {
     ($($section:literal { $($constant:ident $name:literal [$($label:literal),*] $help:literal;)* })*) => {
-        $($(pub const $constant: Metric = Metric { name: $name, labels: &[$($label),*], help: $help };)*)*
+        $($(pub(crate) const $constant: Metric = Metric { name: $name, labels: &[$($label),*], help: $help };)*)*
 
         /// The metrics by section of the manual.
         #[cfg(feature = "testing")]

@@ -6,7 +6,7 @@
 //! Step and wait durations come from `run_ms`, the replicated clock that advances only while the
 //! cluster has a quorum.
 
-pub mod catalog;
+pub(crate) mod catalog;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,7 +15,7 @@ use std::sync::atomic::AtomicU64;
 use aegis_updates_api::member::{HostView, RaftStatus};
 use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host_release::binary::fetch::source::{FROM_MEMBER, FROM_ORIGIN, FROM_UPLOAD};
+use aegis_updates_host_release::{FROM_MEMBER, FROM_ORIGIN, FROM_UPLOAD};
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::view::Sample;
@@ -33,7 +33,7 @@ use crate::control::certificate_expiry::Expiries;
 
 /// The media type of the rendered metrics.
 pub(crate) const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
 

@@ -50,7 +50,7 @@ pub(crate) fn is_checkpoint(payload: &[u8]) -> bool {
 
 /// Why a checkpoint was not committed. The leader tries again.
 #[derive(Debug, thiserror::Error)]
-pub enum ProposeError {
+pub(crate) enum ProposeError {
     #[error("the journal is not written yet")]
     JournalNotWritten,
     #[error(transparent)]
@@ -62,7 +62,7 @@ pub enum ProposeError {
 }
 
 /// Proposes `state` as the checkpoint, if `member` is still the leader of `term`.
-pub async fn propose(
+pub(crate) async fn propose(
     member: &Member,
     term: u64,
     state: &State,
@@ -99,7 +99,11 @@ pub async fn propose(
 }
 
 /// Replaces `state` by the checkpoint in `payload`, and returns the changes to the store.
-pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Applied, RowError> {
+pub(crate) fn apply(
+    state: &mut State,
+    position: Position,
+    payload: &[u8],
+) -> Result<Applied, RowError> {
     let checkpoint: Checkpoint = table::decode("checkpoint", payload.get(1..).unwrap_or_default())?;
     if checkpoint.index.checked_add(1) != Some(position.index) {
         // Other entries were committed after the checkpoint was taken, and adopting it would undo

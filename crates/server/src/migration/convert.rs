@@ -46,7 +46,7 @@ const RESULT_RENAMES: &Renames = &[("GivenBack", "Returned"), ("StoodDown", "Rev
 ///
 /// The result is at cluster version 2 immediately, without the usual separate step that raises the
 /// version. That step exists to allow a downgrade, but no older build can read the migrated data.
-pub fn state(rows: Vec<Stored>) -> anyhow::Result<Option<Vec<Stored>>> {
+pub(crate) fn state(rows: Vec<Stored>) -> anyhow::Result<Option<Vec<Stored>>> {
     let mut state = State::default();
     for (key, bytes) in rows {
         let key = String::from_utf8_lossy(&key);
@@ -105,7 +105,7 @@ fn add_row(state: &mut State, key: &str, mut row: Value) -> anyhow::Result<()> {
 }
 
 /// Parses the body of a format 1 log entry.
-pub fn parse_submission(body: &[u8]) -> Option<Submission> {
+pub(crate) fn parse_submission(body: &[u8]) -> Option<Submission> {
     let mut entry: Value = msgpack::decode(body).ok()?;
     edit(&mut entry, "/command", |command| {
         rename_variant(command, COMMAND_RENAMES);
@@ -120,7 +120,7 @@ pub fn parse_submission(body: &[u8]) -> Option<Submission> {
 }
 
 /// Parses the fact of a format 1 journal record.
-pub fn parse_fact(stored: &Value) -> Result<Fact, serde_json::Error> {
+pub(crate) fn parse_fact(stored: &Value) -> Result<Fact, serde_json::Error> {
     let mut fact = stored.clone();
     edit(&mut fact, "/fact", |name| {
         rename_variant(name, FACT_RENAMES)
@@ -131,7 +131,7 @@ pub fn parse_fact(stored: &Value) -> Result<Fact, serde_json::Error> {
 }
 
 /// Converts a format 1 ledger.
-pub fn ledger(mut ledger: Value) -> serde_json::Result<Ledger> {
+pub(crate) fn ledger(mut ledger: Value) -> serde_json::Result<Ledger> {
     edit(&mut ledger, "/work", |work| {
         edit(work, "/intent", intent);
         edit(work, "/ask", permit);

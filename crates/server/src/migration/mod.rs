@@ -23,23 +23,21 @@ mod supervisor;
 use std::path::Path;
 use std::{fs, io};
 
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host_os::process::lock;
-use aegis_updates_host_os::process::lock::ExecutorLock;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host::LedgerFile;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{ExecutorLock, LockError, files, json_file};
 use aegis_updates_node::host_machine::Ledger;
 use aegis_updates_raft::store::{self, Identity, OpenError};
 use serde_json::Value;
 
-pub use self::convert::{parse_fact, parse_submission};
+pub(crate) use self::convert::{parse_fact, parse_submission};
 use crate::daemon::own_files::OwnDirectory;
 
 /// The supervisor's directory in format 1.
 const OLD_SUPERVISOR_DIR: &str = "resident";
 
 /// The parts of a data directory that the migration changes.
-pub struct HostPaths<'a> {
+pub(crate) struct HostPaths<'a> {
     pub data_dir: &'a Path,
     pub raft: &'a Path,
     pub ledger: &'a Path,
@@ -54,19 +52,19 @@ pub enum Error {
     #[error("{0}: {cause}", cause = .0.source)]
     File(#[from] files::Error),
     #[error("cannot migrate the data directory from stored format 1: {0}; stop that daemon first")]
-    InUse(#[from] lock::Error),
+    InUse(#[from] LockError),
     #[error("cannot migrate the data directory from stored format 1: {0}")]
     Store(#[from] OpenError),
 }
 
 /// Whether the data directory is in format 1, or its migration was interrupted.
-pub fn is_needed(data_dir: &Path) -> bool {
+pub(crate) fn is_needed(data_dir: &Path) -> bool {
     let directory = OwnDirectory::root(data_dir).join(OLD_SUPERVISOR_DIR);
     data_dir.join(OLD_SUPERVISOR_DIR).is_dir() && !directory.is_foreign()
 }
 
 /// Migrates a data directory. `member` is `None` if the host has not joined a cluster. Blocking.
-pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error> {
+pub(crate) fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error> {
     let _lock = ExecutorLock::try_acquire(paths.executor_lock)?;
     tracing::info!(directory = %paths.data_dir.display(), "migrating from stored format 1");
     // Converted before the first write, so that a damaged ledger leaves the directory unchanged.

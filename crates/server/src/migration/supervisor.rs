@@ -10,9 +10,8 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::storage::files::{Error, io_context};
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::{ProcessIdentity, json_file};
 use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -10,14 +10,13 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Exit, Globals};
+use aegis_updates_server::adopt::installed_paths;
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
-use aegis_updates_server::daemon::Identity;
-use aegis_updates_server::daemon::adopt::installed_paths;
-use aegis_updates_server::daemon::doctor::is_daemon_running;
-use aegis_updates_server::daemon::leave::{
+use aegis_updates_server::doctor::is_daemon_running;
+use aegis_updates_server::leave::{
     describe, leave, supervision_warning, unacknowledged_losses, unimported_export,
 };
-use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use aegis_updates_server::{DaemonUnit, Identity};
 
 use super::{fail, prompt, read};
 
@@ -29,7 +28,7 @@ struct Node {
     is_running: bool,
 }
 
-pub async fn run(path: &Path, globals: &Globals) -> Result<(), Exit> {
+pub(crate) async fn run(path: &Path, globals: &Globals) -> Result<(), Exit> {
     prompt::explain_interruption();
     let nodes = select(path)?;
     let is_running = nodes.iter().any(|it| it.is_running);

@@ -21,7 +21,7 @@ fn is_removed(summary: &Summary) -> bool {
     summary.waits.iter().any(|it| it.code == REMOVED_MEMBER)
 }
 
-pub async fn require_no_plan(node: &Node) -> Result<(), Exit> {
+pub(crate) async fn require_no_plan(node: &Node) -> Result<(), Exit> {
     let summary = connect(&node.config)?.summary().await.map_err(report)?;
     // A removed member's state is outdated.
     let Some(progress) = summary.progress.filter(|_| !is_removed(&summary)) else {
@@ -36,7 +36,7 @@ pub async fn require_no_plan(node: &Node) -> Result<(), Exit> {
 }
 
 /// Returns once each node's removal has committed, or its whole cluster is leaving.
-pub async fn remove(nodes: &[Node]) -> Result<(), Exit> {
+pub(crate) async fn remove(nodes: &[Node]) -> Result<(), Exit> {
     // The nodes whose daemons are stopped go first, while another daemon can still remove them.
     let mut ordered = Vec::from_iter(nodes);
     ordered.sort_by_key(|it| it.is_running);

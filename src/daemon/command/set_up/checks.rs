@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
+use aegis_updates_server::adopt::GeneratedConfig;
 use aegis_updates_server::config::Config;
-use aegis_updates_server::daemon::adopt::GeneratedConfig;
-use aegis_updates_server::daemon::doctor::{
+use aegis_updates_server::doctor::{
     check_clock, local_peer_warnings, peer_warnings, secret_warnings, warnings,
 };
 
@@ -17,7 +17,7 @@ use crate::daemon::command::login::{self, Mode};
 
 /// Prints each warning of `doctor` once, and returns them. Changes nothing. `exports` is set if the
 /// set-up will turn the export at shutdown on.
-pub async fn warn(
+pub(crate) async fn warn(
     configs: &[&GeneratedConfig],
     exports: bool,
     mode: Mode,
@@ -52,7 +52,9 @@ pub async fn warn(
 
 /// Warns of the nodes that are missing from a `--peers` on a host that has no remote peers, and
 /// returns the warnings.
-pub async fn warn_of_local_peers(configs: &[GeneratedConfig]) -> Result<BTreeSet<String>, Exit> {
+pub(crate) async fn warn_of_local_peers(
+    configs: &[GeneratedConfig],
+) -> Result<BTreeSet<String>, Exit> {
     let databases = configs.iter().map(|it| Ok((load(it)?, it.node.pid)));
     let databases = databases.collect::<Result<Vec<_>, Exit>>()?;
     let warnings = BTreeSet::from_iter(local_peer_warnings(&databases).await);
@@ -62,7 +64,7 @@ pub async fn warn_of_local_peers(configs: &[GeneratedConfig]) -> Result<BTreeSet
     Ok(warnings)
 }
 
-pub fn load(generated: &GeneratedConfig) -> Result<Config, Exit> {
+pub(crate) fn load(generated: &GeneratedConfig) -> Result<Config, Exit> {
     generated
         .load()
         .map_err(|error| fail(Exit::Configuration, error))
@@ -70,7 +72,10 @@ pub fn load(generated: &GeneratedConfig) -> Result<Config, Exit> {
 
 /// Runs the checks of `doctor` for the nodes that are not members yet. A problem that the operator
 /// has seen as a warning is not reported again.
-pub async fn require_passed(daemons: &[Daemon], shown: &mut BTreeSet<String>) -> Result<(), Exit> {
+pub(crate) async fn require_passed(
+    daemons: &[Daemon],
+    shown: &mut BTreeSet<String>,
+) -> Result<(), Exit> {
     let mut failures = String::new();
     for daemon in daemons.iter().filter(|daemon| daemon.cluster.is_none()) {
         for check in doctor::diagnose(&daemon.config, &daemon.path).await.checks {
@@ -96,7 +101,7 @@ pub async fn require_passed(daemons: &[Daemon], shown: &mut BTreeSet<String>) ->
 
 /// Warns of nodes that are missing from another node's `--peers`. Only a member can read the
 /// arguments on other hosts.
-pub async fn warn_of_peers(daemons: &[Daemon], shown: &BTreeSet<String>) {
+pub(crate) async fn warn_of_peers(daemons: &[Daemon], shown: &BTreeSet<String>) {
     let mut warnings = BTreeSet::new();
     for daemon in daemons {
         warnings.extend(peer_warnings(&daemon.config).await);

@@ -10,11 +10,11 @@ use aegis_updates_api::tokens::CreateJoinToken;
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::files;
 use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_server::config::database::Adapter;
-use aegis_updates_server::daemon::doctor::ADMIN_TOKEN_PATH;
-use aegis_updates_server::daemon::{adopt, bootstrap};
+use aegis_updates_server::doctor::ADMIN_TOKEN_PATH;
+use aegis_updates_server::{adopt, bootstrap};
 use tokio::time::{Instant, sleep};
 
 use super::text;
@@ -27,14 +27,14 @@ use crate::daemon::command::{fail, fail_storage, report_bootstrap_error};
 const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Returns a client of the first member, or else of the daemon that will become one first.
-pub fn connect<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> Result<Client, Exit> {
+pub(crate) fn connect<'a>(daemons: impl IntoIterator<Item = &'a Daemon>) -> Result<Client, Exit> {
     let first = daemons.into_iter().min_by_key(|it| it.cluster.is_none());
     local_daemon::connect(&first.ok_or(Exit::Internal)?.config)
 }
 
 /// Returns this host's members if none of `daemons` is one, as when their databases are stopped. New
 /// nodes join them, because a second cluster could take nodes down at the same time as the first.
-pub fn other_members(daemons: &[Daemon]) -> Result<Vec<Daemon>, Exit> {
+pub(crate) fn other_members(daemons: &[Daemon]) -> Result<Vec<Daemon>, Exit> {
     let mut members = Vec::new();
     if daemons.iter().all(|it| it.cluster.is_none()) {
         for (path, config) in adopt::installed_configs() {
@@ -49,7 +49,7 @@ pub fn other_members(daemons: &[Daemon]) -> Result<Vec<Daemon>, Exit> {
 
 /// Makes every daemon a running member. If this host has none yet, the first joins with `ticket`, or
 /// else creates the cluster. Returns whether anything changed.
-pub async fn form(
+pub(crate) async fn form(
     daemons: &[Daemon],
     other_members: &[Daemon],
     ticket: Option<&JoinTicket>,
@@ -98,7 +98,7 @@ fn create_cluster(daemon: &Daemon) -> Result<(), Exit> {
     Ok(())
 }
 
-pub async fn create_ticket(client: &Client) -> Result<JoinTicket, Exit> {
+pub(crate) async fn create_ticket(client: &Client) -> Result<JoinTicket, Exit> {
     let request = CreateJoinToken {
         ttl: None,
         reusable: false,
@@ -181,13 +181,13 @@ async fn wait_for_contact(daemon: &Daemon) -> Result<(), Exit> {
 }
 
 /// Waits until the cluster exists and has a leader. A new daemon responds before that.
-pub async fn wait_for_cluster(client: &Client) -> Result<Summary, Exit> {
+pub(crate) async fn wait_for_cluster(client: &Client) -> Result<Summary, Exit> {
     let has_leader = |it: &Summary| !it.nodes.is_empty() && it.verdict != Verdict::NoQuorum;
     poll(client, TIMEOUT, has_leader).await
 }
 
 /// Waits until every daemon has reported and the membership has stopped changing.
-pub async fn wait_until_started(client: &Client) -> Result<Summary, Exit> {
+pub(crate) async fn wait_until_started(client: &Client) -> Result<Summary, Exit> {
     let has_started = |summary: &Summary| {
         let mut nodes = summary.nodes.iter();
         nodes.all(|node| node.in_balancer.is_some() || node.marked_down)

@@ -8,15 +8,13 @@ use aegis_updates_api::client::Client;
 use aegis_updates_cli::Exit;
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_server::daemon::adopt::{
-    OtherHost, describe_split, find_daemons, installed_configs,
-};
+use aegis_updates_server::adopt::{OtherHost, describe_split, find_daemons, installed_configs};
 
 use crate::daemon::command::fail;
 use crate::daemon::command::local_daemon::report;
 
 /// Fails if a daemon listens on one of the hosts.
-pub async fn refuse_second_cluster(hosts: &[OtherHost]) -> Result<(), Exit> {
+pub(crate) async fn refuse_second_cluster(hosts: &[OtherHost]) -> Result<(), Exit> {
     let Some(name) = find_daemons(hosts).await.pop_first() else {
         return Ok(());
     };
@@ -32,7 +30,7 @@ pub async fn refuse_second_cluster(hosts: &[OtherHost]) -> Result<(), Exit> {
 ///
 /// Hosts that are set up at once all pass `refuse_second_cluster`. Of any two, the one whose daemon
 /// starts later finds the other here.
-pub async fn refuse_split(hosts: &[OtherHost], client: &Client) -> Result<(), Exit> {
+pub(crate) async fn refuse_split(hosts: &[OtherHost], client: &Client) -> Result<(), Exit> {
     if !Members::read(client).await?.awaits_second_host() {
         return Ok(());
     }
@@ -54,10 +52,10 @@ struct Member {
 }
 
 /// The cluster's members, with the oldest first.
-pub struct Members(Vec<Member>);
+pub(crate) struct Members(Vec<Member>);
 
 impl Members {
-    pub async fn read(client: &Client) -> Result<Self, Exit> {
+    pub(crate) async fn read(client: &Client) -> Result<Self, Exit> {
         let mut members = client.members().await.map_err(report)?.members;
         let nodes = client.nodes().await.map_err(report)?.nodes;
         let installed = installed_configs();
@@ -71,7 +69,7 @@ impl Members {
         Ok(Self(members.collect()))
     }
 
-    pub fn spans_hosts(&self) -> bool {
+    pub(crate) fn spans_hosts(&self) -> bool {
         self.0.iter().any(|it| !it.is_local)
     }
 
@@ -81,7 +79,7 @@ impl Members {
 
     /// Returns the nodes that this run arms, given this host's `own` nodes. Those of the oldest host
     /// come first, so that an interrupted run cannot hide that they are still waiting.
-    pub fn to_arm<'a>(
+    pub(crate) fn to_arm<'a>(
         &'a self,
         own: &[&NodeName],
         has_other_hosts: bool,
@@ -103,7 +101,7 @@ impl Members {
     }
 
     /// Returns those of `hosts` that have no member. Blocking.
-    pub fn missing<'a>(&self, hosts: &'a [OtherHost]) -> Vec<&'a OtherHost> {
+    pub(crate) fn missing<'a>(&self, hosts: &'a [OtherHost]) -> Vec<&'a OtherHost> {
         let remote = self.0.iter().filter(|it| !it.is_local);
         let joined = BTreeSet::from_iter(remote.map(|it| it.host.as_str()));
         // A host's daemon and its database can use different addresses.

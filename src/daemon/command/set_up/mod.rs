@@ -22,15 +22,12 @@ use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
 use aegis_updates_model::access::secret::JoinTicket;
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_server::adopt::{AdoptOptions, Adoption, GeneratedConfig, OtherHost};
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::check::host_is_local;
 use aegis_updates_server::config::database::Adapter;
-use aegis_updates_server::daemon::adopt::{
-    self, AdoptOptions, Adoption, GeneratedConfig, OtherHost, credentials,
-};
-use aegis_updates_server::daemon::doctor::{ADMIN_TOKEN_PATH, check_removal, is_admin_token_valid};
-use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
-use aegis_updates_server::daemon::{Identity, shutdown_export};
+use aegis_updates_server::doctor::{ADMIN_TOKEN_PATH, check_removal, is_admin_token_valid};
+use aegis_updates_server::{DaemonUnit, Identity, adopt, is_export_pending};
 use anyhow::{Context as _, anyhow, bail};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -44,7 +41,7 @@ use super::{fail, fail_storage, prompt};
 
 const LOCK_PATH: &str = "/run/aegis-updates.set-up.lock";
 
-pub async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> {
+pub(crate) async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(), Exit> {
     let _lock = lock().map_err(|message| fail(Exit::Refused, message))?;
     prompt::explain_interruption();
     let adoption = adopt::adopt(options).map_err(|message| fail(Exit::Refused, message))?;
@@ -230,11 +227,11 @@ async fn configure(generated: &GeneratedConfig, exports: bool, mode: Mode) -> Re
     let has_new_login = login::set_up(generated, mode, before.unit.is_active()).await;
     let enables_export = exports && before.config.database.export_at_shutdown.is_none();
     if enables_export {
-        credentials::enable_export(&generated.path).map_err(fail_storage)?;
+        adopt::enable_export(&generated.path).map_err(fail_storage)?;
     }
     // An interrupted run may have enabled the export without restarting the daemon.
     let after = Daemon::load(&generated.path)?;
-    let is_outdated = shutdown_export::is_pending(&after.config)
+    let is_outdated = is_export_pending(&after.config)
         || after.config.database.credentials_file != before.config.database.credentials_file;
     if is_outdated && after.unit.is_active() {
         after.unit.stop();
@@ -272,7 +269,7 @@ fn require_ready(summary: &Summary) -> Result<(), Exit> {
 async fn wait_for_exports(daemons: &[Daemon]) -> Result<(), Exit> {
     let deadline = Instant::now() + TIMEOUT;
     // A daemon under another process manager cannot make the export, which `doctor` reports.
-    let is_pending = |it: &&Daemon| shutdown_export::is_pending(&it.config) && it.unit.is_active();
+    let is_pending = |it: &&Daemon| is_export_pending(&it.config) && it.unit.is_active();
     while let Some(daemon) = daemons.iter().find(is_pending) {
         if Instant::now() > deadline {
             let (name, unit) = (&daemon.config.node.name, daemon.unit.name());

@@ -4,10 +4,11 @@
 use aegis_updates_api::summary::Verdict;
 use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term::note;
+use aegis_updates_host_os::files;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_server::daemon::adopt::{self, GeneratedConfig};
-use aegis_updates_server::daemon::doctor::is_daemon_running;
+use aegis_updates_server::adopt;
+use aegis_updates_server::adopt::GeneratedConfig;
+use aegis_updates_server::doctor::is_daemon_running;
 
 use super::cluster;
 use crate::daemon::command::local_daemon::Daemon;
@@ -15,7 +16,7 @@ use crate::daemon::command::{fail, fail_storage};
 
 /// Returns whether the node needed a copy. The configuration changes last, so a repeated run
 /// continues an interrupted one.
-pub async fn provide(generated: &GeneratedConfig) -> Result<bool, Exit> {
+pub(crate) async fn provide(generated: &GeneratedConfig) -> Result<bool, Exit> {
     let node = &generated.node;
     let Some(own) = node.moves_to.as_ref().filter(|_| generated.is_adopted) else {
         return Ok(false);

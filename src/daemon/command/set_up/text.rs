@@ -3,23 +3,23 @@
 use std::path::Path;
 
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_server::daemon::adopt::{Adoption, DetectedNode, GeneratedConfig, OtherHost};
+use aegis_updates_server::adopt::{Adoption, DetectedNode, GeneratedConfig, OtherHost};
 
-pub const NOT_READY: &str =
+pub(crate) const NOT_READY: &str =
     "the cluster is set up, but its status is not OK. Run `aegis-updates explain` for the cause";
-pub const MALFORMED_TOKEN: &str = "that is not a join token, which is one word that starts with `auj_`. Nothing was \
+pub(crate) const MALFORMED_TOKEN: &str = "that is not a join token, which is one word that starts with `auj_`. Nothing was \
     changed. To create one, run `aegis-updates cluster join-token` on a member";
-pub const BAD_TOKEN: &str = "the cluster rejected the join token, which is wrong, already used or expired. To create \
+pub(crate) const BAD_TOKEN: &str = "the cluster rejected the join token, which is wrong, already used or expired. To create \
     another, run `aegis-updates cluster join-token` on a member. Then repeat this command";
-pub const HAS_OWN_CLUSTER: &str = "this host has started a cluster of its own, so it cannot join another. Run \
+pub(crate) const HAS_OWN_CLUSTER: &str = "this host has started a cluster of its own, so it cannot join another. Run \
     `aegis-updates node leave`, and repeat this command";
-pub const TOKENS_FOLLOW: &str = "Within an hour, run `aegis-updates adopt --set-up --join` on each other host, and paste its token:";
-pub const IF_NO_HOST_JOINS: &str =
+pub(crate) const TOKENS_FOLLOW: &str = "Within an hour, run `aegis-updates adopt --set-up --join` on each other host, and paste its token:";
+pub(crate) const IF_NO_HOST_JOINS: &str =
     "If no other host will join, run `aegis-updates node arm --all` instead.";
 
 /// This host's part in the cluster.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Role {
+pub(crate) enum Role {
     OnlyHost,
     /// It starts a cluster that the hosts of its peers will join.
     FirstHost,
@@ -29,7 +29,7 @@ pub enum Role {
 }
 
 /// Lists the `described` nodes and the steps.
-pub fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Role) -> String {
+pub(crate) fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Role) -> String {
     let nodes = Vec::from_iter(described.iter().map(|it| &it.node));
     let width = nodes.iter().map(|node| node.name.len()).fold(0, usize::max);
     let mut text = match nodes.len() < adoption.configs.len() {
@@ -79,7 +79,7 @@ pub fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Role) -> 
 }
 
 /// Returns the command for the first roll.
-pub fn first_roll(nodes: &[&DetectedNode], cluster_size: usize) -> String {
+pub(crate) fn first_roll(nodes: &[&DetectedNode], cluster_size: usize) -> String {
     let stored = nodes.iter().filter(|it| it.data_dir.is_some());
     let stored = Vec::from_iter(stored.map(|it| it.name.as_str()));
     let is_mixed = !stored.is_empty() && stored.len() < nodes.len();
@@ -103,14 +103,14 @@ fn names(hosts: &[&OtherHost]) -> String {
     Vec::from_iter(hosts.iter().map(|it| it.name.as_str())).join(", ")
 }
 
-pub fn remaining_hosts(hosts: &[&OtherHost]) -> String {
+pub(crate) fn remaining_hosts(hosts: &[&OtherHost]) -> String {
     format!(
         "Next, run `aegis-updates adopt --set-up --join` on {}.",
         names(hosts)
     )
 }
 
-pub fn join_without_terminal(hosts: &[&OtherHost]) -> String {
+pub(crate) fn join_without_terminal(hosts: &[&OtherHost]) -> String {
     format!(
         "Next, add {}. For each, run `aegis-updates cluster join-token` here, and pass its output to \
          `aegis-updates adopt --set-up --join --yes` there, on standard input.",
@@ -118,14 +118,14 @@ pub fn join_without_terminal(hosts: &[&OtherHost]) -> String {
     )
 }
 
-pub fn unreachable(peer: &str, why: &str) -> String {
+pub(crate) fn unreachable(peer: &str, why: &str) -> String {
     format!(
         "failed to join through {peer}: {why}. Check that the daemon on that host is running, that its port is open \
          to this host, and that the token is from its current cluster. Then repeat the command"
     )
 }
 
-pub fn on_loopback(generated: &GeneratedConfig) -> String {
+pub(crate) fn on_loopback(generated: &GeneratedConfig) -> String {
     let remedy = match generated.is_adopted {
         true => format!(
             "Delete {}, and repeat the command to write it again",
@@ -141,14 +141,14 @@ pub fn on_loopback(generated: &GeneratedConfig) -> String {
     )
 }
 
-pub fn removed(node: &NodeName) -> String {
+pub(crate) fn removed(node: &NodeName) -> String {
     format!(
         "{node} was removed from the cluster, and `--set-up` does not add it again. To rejoin or retire it, follow the \
          steps that `aegis-updates doctor` prints. To set up only other nodes, add `--port PORT` for each"
     )
 }
 
-pub fn name_taken(node: &NodeName, config: &Path) -> String {
+pub(crate) fn name_taken(node: &NodeName, config: &Path) -> String {
     format!(
         "the cluster already has a member {node}. If that is another database, change node.name in {}. If it is an \
          earlier member of this host, run `aegis-updates cluster remove {node}` on a member. Then repeat the command",

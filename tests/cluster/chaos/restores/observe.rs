@@ -12,10 +12,7 @@ use aegis_updates_model::access::secret::Secret;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_raft::view::Participation;
-use aegis_updates_server::control::member_service::MemberService;
-use aegis_updates_server::http::middleware::limiter::Limiter;
-use aegis_updates_server::http::router::router;
-use aegis_updates_server::http::state::ApiState;
+use aegis_updates_server::testing::{ApiState, Limiter, MemberService, api_router};
 use aegis_updates_testbed::chaos::harness::checks::lineage::Point;
 use aegis_updates_testbed::chaos::harness::cluster::ChaosCluster;
 use aegis_updates_testbed::chaos::harness::daemon::MemberHost;
@@ -83,7 +80,7 @@ async fn read_status(service: Arc<MemberService>) -> Result<(Verdict, String), S
         )
         .body(Body::empty())
         .unwrap();
-    let response = router(&api).oneshot(request).await.unwrap();
+    let response = api_router(&api).oneshot(request).await.unwrap();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     let summary: Summary =
         serde_json::from_slice(&body).map_err(|_| String::from_utf8_lossy(&body).into_owned())?;

@@ -9,9 +9,7 @@ use aegis_updates_cluster::state_machine::commands::{
 };
 use aegis_updates_cluster::state_machine::state::{Reply, State};
 use aegis_updates_raft::view::Participation;
-use aegis_updates_server::control::service::{
-    MembershipService as _, StateService as _, WriteError,
-};
+use aegis_updates_server::testing::{MembershipService as _, StateService as _, WriteError};
 use aegis_updates_testbed::chaos::harness::daemon::MemberHost;
 use tokio::time::{Instant, sleep};
 

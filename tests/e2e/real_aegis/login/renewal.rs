@@ -4,9 +4,9 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use aegis_updates_host_database::adapter::RejoinEvidence;
-use aegis_updates_host_database::adapter::aegis::{Aegis, AegisSettings, Credentials};
-use aegis_updates_host_os::process::proc::find_database;
+use aegis_updates_host_database::RejoinEvidence;
+use aegis_updates_host_database::aegis::{Aegis, AegisSettings, Credentials};
+use aegis_updates_host_os::proc::find_database;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_testbed::http_client;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};

@@ -4,11 +4,8 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 
-use aegis_updates_host_database::adapter::aegis::Credentials;
-use aegis_updates_host_database::adapter::aegis::count::RowCounter;
-use aegis_updates_host_database::adapter::aegis::import_progress::ImportProgress;
-use aegis_updates_host_database::adapter::aegis::vault::Secrets;
-use aegis_updates_host_database::adapter::{Adapter, Peer};
+use aegis_updates_host_database::aegis::{Credentials, ImportProgress, RowCounter, Secrets};
+use aegis_updates_host_database::{Adapter, Peer};
 use aegis_updates_model::data::carry::SETTINGS;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
-use aegis_updates_host_database::adapter::aegis::{AegisSettings, Credentials};
-use aegis_updates_host_database::adapter::{Adapter, Aegis, RejoinEvidence};
-use aegis_updates_host_database::copies::DataDir;
+use aegis_updates_host_database::aegis::{
+    Aegis, AegisSettings, Context, Credentials, KnownItems, Server,
+};
+use aegis_updates_host_database::{Adapter, DataDir, RejoinEvidence};
 use aegis_updates_http_client::TlsTrust;
 use aegis_updates_model::data::reading::Reading;
 use aegis_updates_testbed::ports::Port;

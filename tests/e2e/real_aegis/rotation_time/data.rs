@@ -6,7 +6,7 @@ use std::io::{BufWriter, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::proc::find_database;
+use aegis_updates_host_os::proc::find_database;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::{http_client, stage};

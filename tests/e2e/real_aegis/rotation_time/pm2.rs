@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::proc;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::proc;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;

@@ -14,7 +14,7 @@ use aegis_updates_model::base::limits::QUORUM_LOSS_GRACE;
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::{OnNodeFailure, Strategy};
-use aegis_updates_server::control::service::{StateService as _, StatusService as _, WriteError};
+use aegis_updates_server::testing::{StateService as _, StatusService as _, WriteError};
 use tokio::runtime::{Builder, Handle};
 use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{Instant, sleep};

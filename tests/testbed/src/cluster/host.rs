@@ -7,7 +7,7 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Output, Stdio};
 
-use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_release::FetchConfig;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_server::config;
 use rustix::process::{Pid, Signal, kill_process};

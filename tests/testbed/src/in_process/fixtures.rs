@@ -30,7 +30,7 @@ use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_model::plans::spec::{Binary, Release, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::releases::repository::{Metadata, Repository};
-use aegis_updates_server::control::peers::wire::SampleRequest;
+use aegis_updates_server::testing::wire::SampleRequest;
 use futures_util::stream::{self, StreamExt as _};
 
 use super::rig::{CLUSTER, ME, Rig};

@@ -15,10 +15,8 @@ use aegis_updates_cluster::state_machine::persistence::digest_of_effects;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::{Reply, State};
 use aegis_updates_cluster::state_machine::submission::Submission;
-use aegis_updates_host::cluster_link::Piece;
-use aegis_updates_host_release::binary::inspect::InspectRequest;
-use aegis_updates_host_release::trust;
-use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_host::Piece;
+use aegis_updates_host_release::{InspectRequest, TrustError, VerifiedRepository};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
@@ -29,18 +27,12 @@ use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy,
 use aegis_updates_raft::pki::{Authority, Credentials, Request};
 use aegis_updates_raft::store::{self, Presence, Store, SystemClock};
 use aegis_updates_raft::view::Role;
-use aegis_updates_server::control::evidence::SampleStore;
-use aegis_updates_server::control::machine::{StateMachine, decode_reply, encode_submission};
-use aegis_updates_server::control::member_service::{Keys, LocalHost, MemberService};
-use aegis_updates_server::control::peers::server::{ServiceCell, handler};
-use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};
-use aegis_updates_server::control::replica::{Replica, Timeouts};
-use aegis_updates_server::control::service::{StateService as _, StatusService as _, WriteError};
-use aegis_updates_server::control::term;
-use aegis_updates_server::http::middleware::limiter::Limiter;
-use aegis_updates_server::http::router::router;
-use aegis_updates_server::http::state::ApiState;
-use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_server::testing::wire::{HostCheck, HostCheckRequest};
+use aegis_updates_server::testing::{
+    ApiState, Keys, Limiter, LocalHost, MemberService, Replica, SampleStore, ServiceCell,
+    StateMachine, StateService as _, StatusService as _, Timeouts, WriteError, api_router,
+    decode_reply, encode_submission, open_term, peer_handler, serve_tcp,
+};
 use futures_util::future::BoxFuture;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -118,7 +110,7 @@ impl Rig {
     pub async fn open_term(&self) {
         let replica = self.member_service.replica();
         wait_until(TIMEOUT, "the term is open", async || {
-            term::open(replica).await
+            open_term(replica).await
         })
         .await;
     }
@@ -162,7 +154,7 @@ impl Rig {
         let peers = PeerSettings {
             listener,
             credentials: credentials.clone(),
-            handler: handler(service_cell.clone()),
+            handler: peer_handler(service_cell.clone()),
             join_filter: Arc::new(|_| true),
             anonymous_join: true,
             advertised: None,
@@ -214,7 +206,7 @@ impl Rig {
         let api = ApiState::with_limiter(self.member_service.clone(), limiter);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let serving = serve_tcp(listener, None, router(&api), self.stop.clone());
+        let serving = serve_tcp(listener, None, api_router(&api), self.stop.clone());
         tokio::spawn(serving);
         address
     }
@@ -315,8 +307,7 @@ impl LocalHost for StubHost {
         _: Vec<String>,
     ) -> BoxFuture<'_, anyhow::Result<Option<Digest>>> {
         // An archive never finishes downloading.
-        let is_binary =
-            !aegis_updates_host_release::binary::archive::has_archive_extension(&request.url);
+        let is_binary = !aegis_updates_host_release::testing::has_archive_extension(&request.url);
         Box::pin(ready(Ok(is_binary.then_some(request.digest))))
     }
 
@@ -326,10 +317,10 @@ impl LocalHost for StubHost {
         repository: Repository,
         _: Option<Vec<String>>,
         _: u64,
-    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+    ) -> BoxFuture<'_, Result<VerifiedRepository, TrustError>> {
         Box::pin(async move {
             if repository.root == "forged" {
-                return Err(trust::Error::Untrusted {
+                return Err(TrustError::Untrusted {
                     url: repository.url,
                     why: "no signature holds".to_owned(),
                     code: "untrusted_repository",

@@ -18,10 +18,9 @@ use aegis_updates_cluster::state_machine::commands::{
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::{Reply, State};
 use aegis_updates_cluster::state_machine::submission::{Position, RequestKey, Submission};
-use aegis_updates_host_release::binary::fetch::upload::Upload;
-use aegis_updates_host_release::binary::inspect::InspectRequest;
-use aegis_updates_host_release::trust;
-use aegis_updates_host_release::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_host_release::{
+    InspectRequest, SignedRelease, TrustError, Upload, VerifiedRepository,
+};
 use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::access::secret::Secret;
 use aegis_updates_model::access::token::Permission;
@@ -34,12 +33,12 @@ use aegis_updates_model::plans::spec::Spec;
 use aegis_updates_model::releases::manifest::Manifest;
 use aegis_updates_model::releases::platform;
 use aegis_updates_model::releases::repository::Repository;
-use aegis_updates_server::control::service::{
+use aegis_updates_raft::member::Unavailable;
+use aegis_updates_server::testing::{
     ArtifactService, HostService, JournalCursor, JournalError, MembershipAction, MembershipService,
     MetadataSource, PlanningService, Readiness, RepositoryService, StateService, StatusService,
-    Unavailable, WriteError, WriteRequest,
+    Watcher, WriteError, WriteRequest,
 };
-use aegis_updates_server::control::watcher::Watcher;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use tokio::sync::watch;
@@ -427,7 +426,7 @@ impl RepositoryService for InMemoryService {
         &self,
         repository: Repository,
         _: MetadataSource,
-    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+    ) -> BoxFuture<'_, Result<VerifiedRepository, TrustError>> {
         let signed_release = |version: &str, revoked: Option<&str>| SignedRelease {
             manifest: Manifest {
                 product: repository.product.clone(),

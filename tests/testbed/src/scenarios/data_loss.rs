@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 
 use aegis_updates_cluster::journal::fact::Fact;
-use aegis_updates_host::helper::probe_sandbox;
+use aegis_updates_host::testing::probe_sandbox;
 use aegis_updates_model::plans::strategy::OnNodeFailure;
 use serde_json::Value;
 

@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use aegis_updates_api::releases::{Release, Releases};
-use aegis_updates_host_release::trust::keys::digest;
+use aegis_updates_host_release::keys::digest;
 use aegis_updates_model::releases::provenance::Provenance;
 
 use super::cells::{format_size, names};
@@ -26,7 +26,7 @@ const RELEASE: &[Column<Release>] = columns![Release:
     "can be rolled" not_for_us as format_rollable, "rolled automatically" activation as format_activation,
 ];
 
-pub async fn show(session: &Session, version: &str) -> CommandResult {
+pub(crate) async fn show(session: &Session, version: &str) -> CommandResult {
     let release = find_signed_release(session, version).await?;
     output::print_fields(session.globals.output, &release, &release, RELEASE);
     Ok(Exit::Reached)
@@ -34,7 +34,11 @@ pub async fn show(session: &Session, version: &str) -> CommandResult {
 
 /// Checks that a release can be rolled or, with `rebuilt`, that a local binary is identical to it.
 /// The connected member has already verified the signatures against its trusted root.
-pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) -> CommandResult {
+pub(crate) async fn verify(
+    session: &Session,
+    version: &str,
+    rebuilt: Option<&Path>,
+) -> CommandResult {
     let release = find_signed_release(session, version).await?;
     let Release {
         version, sha256, ..

@@ -15,7 +15,7 @@ use aegis_updates_api::releases::{
     ImportMetadata, Quarantine, Quarantined, Release, Releases, TrustRepository, Upload,
 };
 use aegis_updates_cluster::journal::messages::describe_schedule;
-use aegis_updates_host_release::trust::offline;
+use aegis_updates_host_release::offline;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::version;
 use aegis_updates_model::releases::platform;
@@ -133,7 +133,7 @@ const QUARANTINED: &[Column<Quarantined>] = columns![Quarantined:
     "VERSION" version, "SHA-256" sha256 as Digest::short, "SINCE" since, "REASON" why,
 ];
 
-pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> CommandResult {
+pub(crate) async fn run(session: &Session, Verbs::Release(verb): Verbs) -> CommandResult {
     let client = &session.client;
     match verb {
         ReleaseVerb::Show { version } => return inspect::show(session, &version).await,
@@ -291,7 +291,7 @@ fn trust_request(
     product: Option<String>,
     copy: Option<PathBuf>,
 ) -> anyhow::Result<TrustRepository> {
-    let text = aegis_updates_host_os::storage::files::read_text(&root);
+    let text = aegis_updates_host_os::files::read_text(&root);
     let text = text.with_context(|| format!("failed to read {}", root.display()))?;
     let problem = "is not a repository root; use the repository's metadata/1.root.json";
     let document: Value = serde_json::from_str(&text)

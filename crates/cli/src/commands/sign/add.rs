@@ -10,11 +10,9 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_api::timestamp::Moment;
-use aegis_updates_host_release::binary::archive;
-use aegis_updates_host_release::binary::archive::SelectionError;
-use aegis_updates_host_release::binary::fetch::source::RELEASE_MAX;
-use aegis_updates_host_release::trust::editor::LocalRepository;
-use aegis_updates_host_release::trust::keys::digest;
+use aegis_updates_host_release::archive::SelectionError;
+use aegis_updates_host_release::keys::digest;
+use aegis_updates_host_release::{LocalRepository, RELEASE_MAX, archive};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::version;
 use aegis_updates_model::releases::certificate::Certificate;
@@ -115,7 +113,7 @@ fn parse_absolute_time(text: &str) -> anyhow::Result<String> {
 
 /// Checks that a file is an ELF binary or a supported archive. Everything in a repository is
 /// published, so this keeps a private key or a text file from being added by mistake.
-pub fn check_binary_or_archive(file: &Path) -> anyhow::Result<()> {
+pub(crate) fn check_binary_or_archive(file: &Path) -> anyhow::Result<()> {
     let context = || format!("failed to read {}", file.display());
     let opened = File::open(file).with_context(context)?;
     if opened.metadata().with_context(context)?.len() > RELEASE_MAX {
@@ -135,7 +133,7 @@ pub fn check_binary_or_archive(file: &Path) -> anyhow::Result<()> {
 }
 
 /// Signs the release, adds it to the repository and returns the message to print.
-pub async fn add(args: AddArgs) -> anyhow::Result<String> {
+pub(crate) async fn add(args: AddArgs) -> anyhow::Result<String> {
     check_binary_or_archive(&args.file)?;
     let certificates: anyhow::Result<_> = args
         .certificate
@@ -214,7 +212,7 @@ fn dropped_limits(previous: &Manifest, manifest: &Manifest) -> Vec<String> {
 fn certificate(path: &Path) -> anyhow::Result<Certificate> {
     let read = || -> anyhow::Result<Certificate> {
         let document: Value =
-            serde_json::from_str(&aegis_updates_host_os::storage::files::read_text(path)?)?;
+            serde_json::from_str(&aegis_updates_host_os::files::read_text(path)?)?;
         let envelope = document.get("dsseEnvelope").unwrap_or(&document);
         Ok(serde_json::from_value(envelope.clone())?)
     };

@@ -9,10 +9,8 @@ mod signing;
 
 use std::path::PathBuf;
 
-pub use add::check_binary_or_archive;
-use aegis_updates_host_release::trust::editor::LocalRepository;
-use aegis_updates_host_release::trust::keys;
-use aegis_updates_host_release::trust::publish::publish;
+pub(crate) use add::check_binary_or_archive;
+use aegis_updates_host_release::{LocalRepository, keys, publish_repository};
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::plans::version;
 use anyhow::Context as _;
@@ -210,7 +208,7 @@ pub(crate) async fn run_publisher_command(
             ))
         }
         PublisherVerb::Add(args) => add::add(*args).await,
-        PublisherVerb::Publish { directory, to } => publish(&directory, &to),
+        PublisherVerb::Publish { directory, to } => publish_repository(&directory, &to),
         PublisherVerb::Certify(args) => certify(&args).await,
         PublisherVerb::Attest(args) => attest(&args).await,
         PublisherVerb::Revoke {

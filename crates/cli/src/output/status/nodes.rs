@@ -13,7 +13,7 @@ const MAX_UNGROUPED_NODES: usize = 15;
 const MAX_EXPANDED_GROUP: usize = 3;
 
 /// Renders the node list as aligned columns: name, version and current activity.
-pub fn lines(nodes: &[NodeState]) -> Vec<String> {
+pub(crate) fn lines(nodes: &[NodeState]) -> Vec<String> {
     let rows = if nodes.len() <= MAX_UNGROUPED_NODES {
         nodes.iter().map(row).collect()
     } else {

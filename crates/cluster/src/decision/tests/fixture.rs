@@ -28,20 +28,20 @@ use crate::state_machine::state::{Cluster, State, Term};
 use crate::state_machine::submission::{Position, Submission};
 
 /// 18 November 2026, a Wednesday, at 11:06 UTC.
-pub const NOW: u64 = 1_795_000_000_000;
-pub const TERM: u64 = 7;
-pub const PLAN: PlanId = PlanId(1);
+pub(crate) const NOW: u64 = 1_795_000_000_000;
+pub(crate) const TERM: u64 = 7;
+pub(crate) const PLAN: PlanId = PlanId(1);
 /// How long too few databases may be serving before a loss of quorum is declared.
 pub(crate) const GRACE_MS: u64 = 10_000;
 
 /// The inputs of one decision. Nodes are named `n1`, `n2` and so on, and `n1` is the leader.
-pub struct Fixture {
+pub(crate) struct Fixture {
     pub state: State,
     pub view: ClusterView,
 }
 
 impl Fixture {
-    pub fn with_nodes(node_count: u64) -> Self {
+    pub(crate) fn with_nodes(node_count: u64) -> Self {
         let mut state = State::default();
         let mut view = ClusterView {
             local_member: Some(MemberId(1)),
@@ -83,12 +83,12 @@ impl Fixture {
         Self { state, view }
     }
 
-    pub fn decide(&self) -> Decision {
+    pub(crate) fn decide(&self) -> Decision {
         decide(&self.state, &self.view)
     }
 
     /// Applies a command from the leader, one second after the previous entry.
-    pub fn commit(&mut self, command: Command) {
+    pub(crate) fn commit(&mut self, command: Command) {
         self.try_commit(command).unwrap();
     }
 
@@ -127,31 +127,31 @@ impl Fixture {
     }
 
     /// Asserts that nothing is proposed, and returns the codes of the waits in order.
-    pub fn waits(&self) -> Vec<String> {
+    pub(crate) fn waits(&self) -> Vec<String> {
         let decision = self.decide();
         assert_eq!(decision.proposal, None);
         let waits = delays::waits(&self.state, &self.view, &decision);
         waits.into_iter().map(|wait| wait.code).collect()
     }
 
-    pub fn plan(&mut self) -> &mut Plan {
+    pub(crate) fn plan(&mut self) -> &mut Plan {
         self.state
             .plans
             .get_mut(&PLAN)
             .expect("the fixture has a plan")
     }
 
-    pub fn progress(&mut self, number: u64) -> &mut Progress {
+    pub(crate) fn progress(&mut self, number: u64) -> &mut Progress {
         let entry = self.plan().nodes.get_mut(&name(number));
         entry.expect("the plan has the node")
     }
 
-    pub fn node(&mut self, number: u64) -> &mut Node {
+    pub(crate) fn node(&mut self, number: u64) -> &mut Node {
         let entry = self.state.nodes.get_mut(&name(number));
         entry.expect("the fixture has the node")
     }
 
-    pub fn host(&mut self, number: u64) -> &mut Host {
+    pub(crate) fn host(&mut self, number: u64) -> &mut Host {
         self.view.hosts.entry(name(number)).or_default()
     }
 
@@ -217,7 +217,7 @@ impl Fixture {
     }
 }
 
-pub fn name(number: u64) -> NodeName {
+pub(crate) fn name(number: u64) -> NodeName {
     format!("n{number}").parse().expect("a name")
 }
 

@@ -6,12 +6,12 @@
 //!
 //! Variant and field names are stored in the log, so their serialized spelling must not change.
 
-pub mod access;
+pub(crate) mod access;
 pub mod cluster;
-pub mod node;
+pub(crate) mod node;
 pub mod plan;
 pub mod release;
-pub mod snapshot;
+pub(crate) mod snapshot;
 
 use serde::{Deserialize, Serialize};
 

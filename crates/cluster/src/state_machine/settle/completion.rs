@@ -149,7 +149,7 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
 }
 
 /// Returns whether the plan's rollback still has to roll back this node.
-pub fn needs_rollback(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
+pub(crate) fn needs_rollback(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
     let can_roll_back = matches!(
         node.status,
         progress::Status::Failed { .. }

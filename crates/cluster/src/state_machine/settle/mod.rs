@@ -11,7 +11,7 @@
 
 mod completion;
 
-pub use self::completion::needs_rollback;
+pub(crate) use self::completion::needs_rollback;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
@@ -47,7 +47,7 @@ type Rule<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Re
 ///
 /// `host` is the node whose host proposed the entry, if any. Such an entry has no news about other
 /// databases, so some rules skip them.
-pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
+pub(crate) fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
     replace_admin::settle(state, context);
     removed_nodes::settle(state, context);
     for id in state.active_plan_ids() {

@@ -24,7 +24,7 @@ use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{ALLOWED_URL, PLAN, TestCluster, name, release};
 
 /// Builds the command that changes the release's URL and digest.
-pub fn edit(url: &str, sha256: Digest) -> Command {
+pub(crate) fn edit(url: &str, sha256: Digest) -> Command {
     Command::EditPlan(EditPlan {
         plan: PLAN,
         deadlines: Deadlines::default(),

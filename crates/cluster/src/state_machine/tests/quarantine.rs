@@ -59,7 +59,7 @@ fn plan_failed_with(class: Class) -> TestCluster {
 }
 
 /// Updates `n3` and reports that its verification failed with `class`.
-pub fn fail_node(cluster: &mut TestCluster, class: Class) {
+pub(crate) fn fail_node(cluster: &mut TestCluster, class: Class) {
     cluster.start_update(3);
     let database = &mut cluster.node(3).database;
     *database = healthy(new_binary());
@@ -73,7 +73,7 @@ pub fn fail_node(cluster: &mut TestCluster, class: Class) {
 }
 
 /// Inserts a trusted repository directly, as if it had been added before the plan.
-pub fn trust_repository(cluster: &mut TestCluster) -> Repository {
+pub(crate) fn trust_repository(cluster: &mut TestCluster) -> Repository {
     let repository = Repository {
         url: format!("{ALLOWED_URL}releases"),
         product: "aegis-server".to_owned(),
@@ -87,7 +87,7 @@ pub fn trust_repository(cluster: &mut TestCluster) -> Repository {
 }
 
 /// Applies repository metadata of this version that revokes the new release.
-pub fn revoke(cluster: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
+pub(crate) fn revoke(cluster: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
     let revocation = Revocation {
         version: "1.1.0".to_owned(),
         reason: "it loses writes".to_owned(),

@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use aegis_updates_host_os::process::launch::{Launch, argument};
+use aegis_updates_host_os::{Launch, launch_argument};
 
 pub const DEFAULT_PORT: &str = "9090";
 pub const AEGIS_PORT_FLAGS: [&str; 2] = ["--port", "-p"];
@@ -26,7 +26,7 @@ pub struct CommandLine {
 
 impl CommandLine {
     pub fn parse(arguments: &[String]) -> Self {
-        let value = |flags: &[&str]| argument(arguments, flags);
+        let value = |flags: &[&str]| launch_argument(arguments, flags);
         let host = value(&["--host", "-H"]).and_then(|it| format!("{it}:0").parse().ok());
         let peers = value(&["--peers"]).unwrap_or_default();
         let peers = peers.split(',').map(str::trim).filter(|it| !it.is_empty());

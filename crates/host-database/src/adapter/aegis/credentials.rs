@@ -40,7 +40,7 @@ impl Credentials {
             path: path.to_owned(),
             why,
         };
-        let text = aegis_updates_host_os::storage::files::read_text(path)
+        let text = aegis_updates_host_os::files::read_text(path)
             .map_err(|error| invalid(format!("cannot be read: {error}")))?;
         let mut lines = text.lines();
         match (

@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
 
-use aegis_updates_host_os::storage::files::{io_context, io_failure};
+use aegis_updates_host_os::files::{io_context, io_failure};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::{Content, Fingerprint};
 use aegis_updates_model::data::reading::{Count, Items, Reading};

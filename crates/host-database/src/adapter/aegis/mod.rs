@@ -5,26 +5,26 @@
 //! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
 //! what Aegis reports about leadership.
 
-pub mod command_line;
-pub mod count;
+pub(crate) mod command_line;
+pub(crate) mod count;
 mod credentials;
-pub mod documents;
-pub mod import_progress;
+pub(crate) mod documents;
+pub(crate) mod import_progress;
 mod login;
-pub mod shield;
+pub(crate) mod shield;
 #[cfg(test)]
 mod stub_tests;
-pub mod survey;
+pub(crate) mod survey;
 mod transport;
 mod values;
-pub mod vault;
+pub(crate) mod vault;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host_os::is_local_address;
 use aegis_updates_http_client::TlsTrust;
 use aegis_updates_model::base::limits::DATABASE_BACKUP_MAX;
 use futures_util::future::join_all;
@@ -164,7 +164,7 @@ impl Aegis {
     pub async fn keep_administrator(
         &self,
         environment: &BTreeMap<String, String>,
-    ) -> Result<(), aegis_updates_host_os::storage::files::Error> {
+    ) -> Result<(), aegis_updates_host_os::files::Error> {
         match Credentials::from_environment(environment) {
             Some(login) => self.login.keep_first_administrator(login).await,
             None => Ok(()),
@@ -232,7 +232,7 @@ impl Aegis {
         }
         // The file can survive a reboot, which removes the address.
         let has_ipv6_source =
-            marker.with_extension("v6").exists() && is_local(FENCE_SOURCE_V6.into());
+            marker.with_extension("v6").exists() && is_local_address(FENCE_SOURCE_V6.into());
         has_ipv6_source.then_some(FENCE_SOURCE_V6.into())
     }
 
@@ -401,7 +401,7 @@ pub fn explain_unavailable(body: &[u8]) -> Option<&'static str> {
 }
 
 /// Checks an Aegis `/health` URL, which needs no login.
-pub async fn check_health(client: &Client, url: &str) -> HealthSample {
+pub(crate) async fn check_health(client: &Client, url: &str) -> HealthSample {
     probe_health(client, url, None).await.health
 }
 

@@ -6,7 +6,7 @@ use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::Launch;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
 use aegis_updates_model::plans::version::is_below;

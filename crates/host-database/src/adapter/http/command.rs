@@ -4,9 +4,7 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{fmt, io};
 
-use aegis_updates_host_os::system::session::{
-    Owner, ResourceLimits, kill_group, set_new_session, spawn,
-};
+use aegis_updates_host_os::{Owner, ResourceLimits, kill_group, set_new_session, spawn_session};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -61,7 +59,7 @@ impl CommandRunner {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         set_new_session(&mut command, ResourceLimits::default(), self.owner.as_ref());
-        let mut child = spawn(&mut command).await.map_err(not_run)?;
+        let mut child = spawn_session(&mut command).await.map_err(not_run)?;
         let guard = GroupGuard(child.id());
         let (stdout, stderr) = (child.stdout.take(), child.stderr.take());
         let exited = async move {

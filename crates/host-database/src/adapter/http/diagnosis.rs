@@ -1,6 +1,6 @@
 //! Runs every read-only probe once and looks up the programs of all commands, for `doctor`.
 
-use aegis_updates_host_os::process::subprocess::{program_error, program_error_in};
+use aegis_updates_host_os::{program_error, program_error_in};
 use anyhow::anyhow;
 
 use super::responses::Responses;

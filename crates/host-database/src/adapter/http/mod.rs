@@ -8,7 +8,7 @@ mod condition;
 mod diagnosis;
 mod endpoint;
 mod group;
-pub mod handover;
+pub(crate) mod handover;
 mod output;
 mod probe;
 mod responses;
@@ -36,7 +36,7 @@ pub use self::restart_guard::RestartGuard;
 pub use self::settings::HttpSettings;
 pub use self::setup::MinFollowers;
 use super::aegis::Credentials;
-pub use super::inventory::{Counter, Listing};
+pub(crate) use super::inventory::Counter;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Count, Reading};
 

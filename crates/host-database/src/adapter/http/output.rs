@@ -22,7 +22,12 @@ pub(super) struct Output {
 }
 
 impl Output {
-    pub fn new(origin: String, status: Option<u16>, bytes: &[u8], secrets: Vec<String>) -> Self {
+    pub(crate) fn new(
+        origin: String,
+        status: Option<u16>,
+        bytes: &[u8],
+        secrets: Vec<String>,
+    ) -> Self {
         let text = String::from_utf8_lossy(bytes);
         Self {
             origin,
@@ -34,7 +39,7 @@ impl Output {
     }
 
     /// Returns what `pointer` applies to. The empty pointer selects the trimmed text.
-    pub fn document(&self, pointer: &str) -> &Value {
+    pub(crate) fn document(&self, pointer: &str) -> &Value {
         if pointer.is_empty() {
             &self.text
         } else {
@@ -42,17 +47,17 @@ impl Output {
         }
     }
 
-    pub fn text_at(&self, pointer: &str) -> Result<String, Error> {
+    pub(crate) fn text_at(&self, pointer: &str) -> Result<String, Error> {
         text_at(self.document(pointer), pointer).map_err(|why| self.invalid(why))
     }
 
     /// Returns the value at `pointer` for use in a message. It is empty if the value is missing.
-    pub fn quote_at(&self, pointer: &str) -> String {
+    pub(crate) fn quote_at(&self, pointer: &str) -> String {
         let text = text_at(self.document(pointer), pointer).unwrap_or_default();
         quote(&text, &self.secrets)
     }
 
-    pub fn invalid(&self, why: impl std::fmt::Display) -> Error {
+    pub(crate) fn invalid(&self, why: impl std::fmt::Display) -> Error {
         Error::InvalidResponse {
             url: self.origin.clone(),
             why: format!("{why:#} in `{}`", self.quote_at("")),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::fleet::group::{Group, GroupMember};
 use aegis_updates_model::fleet::view::Replication;
 use tokio::net::TcpStream;

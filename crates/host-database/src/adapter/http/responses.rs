@@ -79,7 +79,7 @@ impl Responses<'_> {
     }
 
     /// Returns why the health is unknown, if a command that it depends on could not be run.
-    pub fn unknown_reason(&self) -> Option<String> {
+    pub(crate) fn unknown_reason(&self) -> Option<String> {
         let mut endpoints = [&self.settings.health]
             .into_iter()
             .chain(&self.settings.version);
@@ -93,7 +93,7 @@ impl Responses<'_> {
 
     /// Describes the refusal that keeps the health from being read, unless `health` reports a
     /// failure of its own.
-    pub fn refusal(&self) -> Option<String> {
+    pub(crate) fn refusal(&self) -> Option<String> {
         let describe = |endpoint| {
             let remedy = self.remedy(endpoint)?;
             let error = self.checked(endpoint).err();
@@ -108,7 +108,7 @@ impl Responses<'_> {
     }
 
     /// Whether `endpoint` is a command that failed or timed out.
-    pub fn has_command_failed(&self, endpoint: &Endpoint) -> bool {
+    pub(crate) fn has_command_failed(&self, endpoint: &Endpoint) -> bool {
         matches!(
             self.result(endpoint),
             Some(Err(
@@ -118,7 +118,7 @@ impl Responses<'_> {
     }
 
     /// The database is healthy if `health` succeeds and its version can be read.
-    pub fn health(&self) -> HealthSample {
+    pub(crate) fn health(&self) -> HealthSample {
         let (health, version) = (self.checked(&self.settings.health), self.version());
         let error = health.as_ref().err().or(version.as_ref().err());
         HealthSample {
@@ -128,7 +128,7 @@ impl Responses<'_> {
         }
     }
 
-    pub fn version(&self) -> anyhow::Result<String> {
+    pub(crate) fn version(&self) -> anyhow::Result<String> {
         let (settings, pointer) = (self.settings, &self.settings.version_pointer);
         let output = self.checked(settings.version.as_ref().unwrap_or(&settings.health))?;
         let version = output
@@ -141,7 +141,7 @@ impl Responses<'_> {
         })
     }
 
-    pub fn min_version(&self, endpoint: &Endpoint) -> anyhow::Result<String> {
+    pub(crate) fn min_version(&self, endpoint: &Endpoint) -> anyhow::Result<String> {
         let output = self.checked(endpoint)?;
         let text = output.text_at(&self.settings.min_version_pointer)?;
         let found = version::find_in(&text);
@@ -153,7 +153,7 @@ impl Responses<'_> {
     }
 
     /// Also fails if an ID is missing, so that a wrong pointer is reported before it is needed.
-    pub fn role(&self) -> anyhow::Result<Role> {
+    pub(crate) fn role(&self) -> anyhow::Result<Role> {
         let settings = self.settings;
         let Some(endpoint) = &settings.leader else {
             return Ok(Role::default());
@@ -175,7 +175,7 @@ impl Responses<'_> {
     }
 
     /// A learner may refuse the `caught_up` probe, so its health decides instead.
-    pub fn caught_up(&self) -> anyhow::Result<()> {
+    pub(crate) fn caught_up(&self) -> anyhow::Result<()> {
         let role = self.role();
         let is_learner = role.as_ref().is_ok_and(|role| role.is_learner);
         let endpoint = self.settings.caught_up.as_ref().filter(|_| !is_learner);
@@ -184,7 +184,7 @@ impl Responses<'_> {
     }
 
     /// Returns the output of `endpoint` if it means success.
-    pub fn checked(&self, endpoint: &Endpoint) -> anyhow::Result<&Output> {
+    pub(crate) fn checked(&self, endpoint: &Endpoint) -> anyhow::Result<&Output> {
         let output = self.output(endpoint)?;
         endpoint
             .check(output)

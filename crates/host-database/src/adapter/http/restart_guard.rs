@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::shell_quote;
 use aegis_updates_node::restart_guard::PeerData;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;

@@ -1,6 +1,6 @@
 //! Loads the manifests of the copies that a released build made.
 
-use aegis_updates_host_os::storage::released_files::assert_kept;
+use aegis_updates_host_os::testing::assert_kept;
 
 use super::{MANIFEST, Manifest};
 

@@ -1,6 +1,6 @@
 //! Loads the stop records of a released build.
 
-use aegis_updates_host_os::storage::released_files::assert_kept;
+use aegis_updates_host_os::testing::assert_kept;
 
 use super::Request;
 

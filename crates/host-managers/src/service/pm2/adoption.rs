@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_os::Launch;
 use aegis_updates_model::base::format::Versioned;
 
 use super::App;

@@ -4,8 +4,7 @@ use std::io::{BufReader, Read as _};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::{files, guarded};
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{files, guarded, shell_quote};
 use serde::Deserialize;
 
 use super::pm2_daemon;
@@ -18,7 +17,7 @@ const DUMP_BYTES_MAX: u64 = 16 << 20;
 
 /// Returns what root types in place of `pm2` to reach the PM2 in `home`. A bare `pm2` would start
 /// a second PM2 for root.
-pub fn pm2_shell_command(home: &Path) -> String {
+pub(crate) fn pm2_shell_command(home: &Path) -> String {
     format!("{} pm2", shell_prefix(home, None))
 }
 

@@ -5,10 +5,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::guarded;
-use aegis_updates_host_os::system::session::{self, Owner, ResourceLimits};
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{Owner, ResourceLimits, guarded, proc, set_new_session, shell_quote};
 use rustix::fs::{Mode, OFlags};
 use tokio::process::Command;
 
@@ -97,7 +94,7 @@ pub(crate) fn is_pm2(pid: u32) -> bool {
 
 impl Pm2Daemon {
     /// Returns a command that runs `pm2` or Node.js as this daemon's user.
-    pub fn command(&self, program: &Path, home: &Path) -> Command {
+    pub(crate) fn command(&self, program: &Path, home: &Path) -> Command {
         let mut command = Command::new(program);
         command
             .env_clear()
@@ -109,7 +106,7 @@ impl Pm2Daemon {
             .env("PM2_HOME", home)
             .current_dir("/");
         let is_other_user = rustix::process::getuid().as_raw() != self.owner.user;
-        session::set_new_session(
+        set_new_session(
             &mut command,
             ResourceLimits::default(),
             is_other_user.then_some(&self.owner),
@@ -123,14 +120,14 @@ impl Pm2Daemon {
     /// would run in our unit and take the socket from the operator's. PM2 passes `PM2_NODE_OPTIONS`
     /// to the Node.js of a new daemon, which these options end at once. The command then exits
     /// with 0 and has done nothing, which `Pm2::run_pm2` reports as an error.
-    pub fn cli_command(&self, program: &Path, home: &Path) -> Command {
+    pub(crate) fn cli_command(&self, program: &Path, home: &Path) -> Command {
         let mut command = self.command(program, home);
         command.env("PM2_NODE_OPTIONS", "--eval=0");
         command
     }
 
     /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
-    pub fn find_cli(&self) -> Option<PathBuf> {
+    pub(crate) fn find_cli(&self) -> Option<PathBuf> {
         let next_to_node = proc::executable_path(self.pid).and_then(|node| {
             let directory = node.parent()?;
             Some(directory.join("pm2"))
@@ -146,7 +143,7 @@ impl Pm2Daemon {
 
     /// Explains how to make `find_cli` succeed. Only PM2's user has `pm2` on the `PATH`, and usually only
     /// root can write to a directory that the daemon searches.
-    pub fn describe_missing_cli(&self) -> String {
+    pub(crate) fn describe_missing_cli(&self) -> String {
         let path = &self.path;
         let mut directories = path.split(':').map(Path::new);
         let target = directories.find(|it| it.is_absolute() && it.is_dir());

@@ -9,10 +9,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{self, io_context};
-use aegis_updates_host_os::system::session::{Owner, as_user};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{Install, Owner, as_user, files, proc};
 use aegis_updates_model::settings::Edit;
 use rustix::fs::{Access, AtFlags, FlockOperation, Mode, OFlags, flock};
 use rustix::io::Errno;
@@ -82,7 +80,7 @@ enum BootRisk {
 }
 
 /// Checks the list that `pm2 resurrect` would use, and returns a warning with its remedy. Blocking.
-pub fn boot_warning(app: &App) -> Option<String> {
+pub(crate) fn boot_warning(app: &App) -> Option<String> {
     let risk = find_boot_risk(app, other_user(&pm2_daemon(&app.home)?.owner))?;
     Some(match risk {
         // A save would overwrite PM2's intact backup with this file.

@@ -8,9 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::{files, guarded, json_file};
-use aegis_updates_host_os::system::output;
+use aegis_updates_host_os::{Launch, capture_output, files, guarded, json_file};
 use aegis_updates_model::settings::LaunchSettings;
 use rustix::fs::Mode;
 use serde::{Deserialize, Serialize};
@@ -124,7 +122,11 @@ impl EcosystemFile {
 
 /// Looks in the directory from which the application was started, in its working directory and above
 /// its binary.
-pub async fn find(app: &App, launch: &Launch, binary: &Path) -> Option<(PathBuf, Evaluation)> {
+pub(crate) async fn find(
+    app: &App,
+    launch: &Launch,
+    binary: &Path,
+) -> Option<(PathBuf, Evaluation)> {
     let user = pm2_daemon(&app.home)?.owner.user;
     let started_in = launch
         .environment
@@ -209,7 +211,7 @@ async fn run(
         .arg(pm2)
         .arg(path)
         .arg(&app.name);
-    let output = timeout(TIME_LIMIT, output::capture(command.current_dir(directory))).await;
+    let output = timeout(TIME_LIMIT, capture_output(command.current_dir(directory))).await;
     let output = output
         .map_err(|_| EvaluationError::TimedOut)?
         .map_err(|_| EvaluationError::NoResult)?;

@@ -8,9 +8,9 @@ pub(crate) mod adoption;
 mod advice;
 mod daemon;
 pub(crate) mod dump;
-pub mod ecosystem;
-pub mod edits;
-pub mod home;
+pub(crate) mod ecosystem;
+pub(crate) mod edits;
+pub(crate) mod home;
 mod kill_timeout;
 mod log;
 mod program;
@@ -34,20 +34,15 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use self::advice::DRAIN_FIRST;
-pub use self::advice::pm2_shell_command;
+pub(crate) use self::advice::pm2_shell_command;
 pub(crate) use self::daemon::is_pm2;
 use self::daemon::pm2_daemon;
-pub use self::dump::boot_warning;
+pub(crate) use self::dump::boot_warning;
 use self::ecosystem::EcosystemFile;
 pub(crate) use self::program::started_binary;
 pub use self::recreate::Recreation;
 pub use self::stored::{App, StoredApp};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{Install, Launch, ProcessIdentity, proc, run_blocking, shell_quote};
 
 use super::backend::{ServiceBackend, ServiceState, ServiceStatus, Wrapping};
 use super::relocation::Relocation;
@@ -155,7 +150,7 @@ impl Pm2 {
             .is_some_and(|at| at.elapsed() < STATUS_CACHE_TTL);
         let home = self.home.clone();
         if has_worked
-            && let Some(daemon) = files::run_blocking(move || pm2_daemon(&home)).await
+            && let Some(daemon) = run_blocking(move || pm2_daemon(&home)).await
             && let Ok(list) = rpc::list(&self.home, daemon.pid).await
         {
             return Ok(list);
@@ -216,7 +211,7 @@ impl Pm2 {
 
     async fn pm2_command(&self, arguments: &[&str]) -> Result<Command, Error> {
         let home = self.home.clone();
-        let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
+        let pm2_daemon = run_blocking(move || pm2_daemon(&home)).await;
         let pm2_daemon = pm2_daemon.ok_or_else(|| self.not_running())?;
         let program = pm2_daemon.find_cli();
         let program = program.ok_or_else(|| self.error(pm2_daemon.describe_missing_cli()))?;
@@ -378,7 +373,7 @@ impl ServiceBackend for Pm2 {
         Box::pin(async move {
             let mut status = self.parse_process_list(&self.list().await?)?;
             let install = install.clone();
-            let status = files::run_blocking(move || {
+            let status = run_blocking(move || {
                 let programs = install.executable_paths();
                 let is_wrapped =
                     |pid| !proc::is_executing(pid, &programs) || proc::writes_to_pipe(pid);

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::shell_quote;
 use serde_json::{Value, json};
 
 use super::stored::set;

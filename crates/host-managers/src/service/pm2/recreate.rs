@@ -6,9 +6,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::{Install, resolve};
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_os::{Install, files, resolve_install_path, shell_quote};
 
 use super::advice::shell_prefix;
 use super::ecosystem::{self, EcosystemFile, Evaluation};
@@ -50,7 +48,7 @@ impl Recreation {
             (Some(cwd), Some(now)) => {
                 let mut candidates = beside_file.into_iter().chain(now.ancestors());
                 candidates
-                    .find(|it| resolve(&it.join(cwd)) == resolve(now))
+                    .find(|it| resolve_install_path(&it.join(cwd)) == resolve_install_path(now))
                     .or(beside_file)
             }
             (_, now) => now,

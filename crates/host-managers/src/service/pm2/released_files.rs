@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use aegis_updates_host_os::storage::released_files::read;
+use aegis_updates_host_os::testing::read_released_file;
 use serde_json::Value;
 
 use super::kill_timeout;
@@ -10,7 +10,7 @@ use super::program::executable_of;
 
 #[test]
 fn saved_entry_of_a_moved_node_is_recognized() {
-    for (path, text) in read("/dump.pm2") {
+    for (path, text) in read_released_file("/dump.pm2") {
         let entries: Vec<Value> = serde_json::from_str(&text).unwrap();
         let entry = entries
             .iter()

@@ -6,9 +6,7 @@
 
 use std::time::SystemTime;
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Install, ProcessIdentity, run_blocking};
 use serde_json::Value;
 
 use super::program::{binary_of, copy_binary};
@@ -26,11 +24,11 @@ pub(super) struct Revision {
 pub(crate) struct LoadedEntry(Value);
 
 impl LoadedEntry {
-    pub fn starts_shared(&self, install: &Install) -> bool {
+    pub(crate) fn starts_shared(&self, install: &Install) -> bool {
         install.is_shared(&binary_of(&self.0))
     }
 
-    pub fn has_overwritten_timeout(&self) -> bool {
+    pub(crate) fn has_overwritten_timeout(&self) -> bool {
         kill_timeout::was_overwritten(&self.0)
     }
 
@@ -55,7 +53,7 @@ impl Pm2 {
 
     async fn revision(&self, process: Option<ProcessIdentity>) -> Revision {
         let home = self.home.clone();
-        let saved_at = files::run_blocking(move || dump::modified(&home)).await;
+        let saved_at = run_blocking(move || dump::modified(&home)).await;
         Revision { process, saved_at }
     }
 
@@ -66,7 +64,7 @@ impl Pm2 {
             return None;
         }
         let app = self.app();
-        let warning = files::run_blocking(move || dump::boot_warning(&app)).await;
+        let warning = run_blocking(move || dump::boot_warning(&app)).await;
         self.bootable
             .send_replace(revision.filter(|_| warning.is_none()));
         warning
@@ -84,8 +82,7 @@ impl Pm2 {
             return None;
         }
         let app = self.app();
-        let entries =
-            files::run_blocking(move || dump::saved_entries(&app.home, &app.name)).await?;
+        let entries = run_blocking(move || dump::saved_entries(&app.home, &app.name)).await?;
         let loaded = LoadedEntry(self.listed().await.ok()?.0.pm2_env);
         let is_outdated = |saved: &Value| {
             let mut restored = saved.clone();

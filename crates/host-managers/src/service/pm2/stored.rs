@@ -6,9 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Install, Launch, run_blocking};
 use aegis_updates_model::settings::{Edit, LaunchSettings};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
@@ -43,7 +41,7 @@ pub(super) struct Listed {
 
 impl Listed {
     /// Whether a restart request may have to stop a process.
-    pub fn has_process(&self) -> bool {
+    pub(crate) fn has_process(&self) -> bool {
         self.pid.is_some_and(|pid| pid != 0)
     }
 }
@@ -62,7 +60,7 @@ impl Pm2 {
     /// Returns the application and the PID of its PM2 daemon.
     pub(super) async fn listed(&self) -> Result<(Listed, u32), Error> {
         let home = self.home.clone();
-        let daemon = files::run_blocking(move || pm2_daemon(&home)).await;
+        let daemon = run_blocking(move || pm2_daemon(&home)).await;
         let daemon = daemon.ok_or_else(|| self.not_running())?;
         let list = match rpc::list(&self.home, daemon.pid).await {
             Ok(list) => list,
@@ -136,13 +134,13 @@ impl Pm2 {
             return Some(kill_timeout::of(entry).clone());
         }
         let file = self.ecosystem.clone()?;
-        let baseline = files::run_blocking(move || file.baseline()).await.ok()??;
+        let baseline = run_blocking(move || file.baseline()).await.ok()??;
         let declared = baseline.other.get(kill_timeout::KEY);
         Some(declared.and_then(|it| it.parse::<u64>().ok()).into())
     }
 
     /// Returns a warning while the application has the `kill_timeout` of an earlier release.
-    pub async fn kill_timeout_warning(&self) -> Option<String> {
+    pub(crate) async fn kill_timeout_warning(&self) -> Option<String> {
         let entry = self.listed().await.ok()?.0.pm2_env;
         if !kill_timeout::was_overwritten(&entry) {
             return None;

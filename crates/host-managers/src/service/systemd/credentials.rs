@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::proc;
 
 use super::systemctl;
 

@@ -8,8 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::resolve;
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::{proc, resolve_install_path};
 use aegis_updates_model::settings::describe_argument_change;
 
 use super::Properties;
@@ -24,13 +23,13 @@ pub(crate) struct DirectProcess {
 impl DirectProcess {
     /// Returns `None` if the unit starts process `pid` through a wrapper, or it cannot be read.
     /// A wrapper is any program that is not among the database's `programs`.
-    pub fn read(properties: &Properties, pid: u32, programs: &[PathBuf]) -> Option<Self> {
+    pub(crate) fn read(properties: &Properties, pid: u32, programs: &[PathBuf]) -> Option<Self> {
         // Both are empty for a moment while the process is executing a new program.
         let arguments = proc::command_line(pid).filter(|words| !words.concat().is_empty())?;
         let environment = proc::environment(pid).filter(|variables| !variables.is_empty())?;
         // A wrapper that calls `exec` leaves the database as the main process.
         let is_direct = properties.main_pid() == Some(pid)
-            && programs.contains(&resolve(&properties.program()?));
+            && programs.contains(&resolve_install_path(&properties.program()?));
         is_direct.then_some(Self {
             arguments,
             environment,
@@ -38,7 +37,7 @@ impl DirectProcess {
     }
 
     /// Describes how a restart would change the arguments or the environment.
-    pub fn drift(&self, unit: &str, properties: &Properties) -> Option<String> {
+    pub(crate) fn drift(&self, unit: &str, properties: &Properties) -> Option<String> {
         // systemd expands variables only at start, so such a command line cannot be compared.
         let configured = command_line(properties).filter(|line| !line.contains('$'));
         if let Some(configured) = configured.filter(|line| *line != self.arguments.join(" ")) {

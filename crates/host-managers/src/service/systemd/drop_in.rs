@@ -5,7 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::files;
+use aegis_updates_host_os::files::io_context;
 
 use super::{Properties, Systemd, run, systemctl};
 use crate::service::change::ChangeError;
@@ -22,7 +23,7 @@ pub(crate) enum DropIn {
 
 impl DropIn {
     /// The name sorts after the usual ones, such as `override.conf`, so it takes precedence.
-    pub fn path(self, unit: &str) -> PathBuf {
+    pub(crate) fn path(self, unit: &str) -> PathBuf {
         let (root, name) = match self {
             Self::Bind => ("etc", "bind"),
             Self::Program => ("etc", "binary"),

@@ -4,13 +4,13 @@
 //! `ownership` decides which processes belong to a unit, and `drift` detects changes to the unit.
 //! `setup` recognizes a start that failed before the database was executed.
 
-pub mod credentials;
+pub(crate) mod credentials;
 mod dependents;
 mod drift;
 pub(crate) mod drop_in;
 mod next_start;
 mod ownership;
-pub mod program;
+pub(crate) mod program;
 mod setup;
 pub(crate) mod stop_guard;
 
@@ -24,12 +24,9 @@ use tokio::process::Command;
 use self::drift::DirectProcess;
 pub use self::drift::words;
 pub use self::next_start::Sight;
-pub use self::ownership::{find_rival, started_process, unit_of};
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::shell::shell_quote;
+pub use self::ownership::unit_of;
+pub(crate) use self::ownership::{find_rival, started_process};
+use aegis_updates_host_os::{Install, Launch, proc, run_blocking, shell_quote};
 
 use self::stop_guard::StopGuard;
 use super::backend::{ServiceBackend, ServiceState, ServiceStatus, Wrapping};
@@ -386,7 +383,7 @@ impl ServiceBackend for Systemd {
         Box::pin(async move {
             let mut properties = self.properties().await?;
             let (unit, install) = (self.unit.clone(), install.clone());
-            let status = files::run_blocking(move || {
+            let status = run_blocking(move || {
                 properties.hide_relocation(&install);
                 let processes =
                     UnitProcesses::read(&unit, &properties, &install.executable_paths());

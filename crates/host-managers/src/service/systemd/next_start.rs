@@ -4,10 +4,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::{Launch, is_database_variable};
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Install, Launch, is_database_variable, proc, run_blocking};
 
 use super::drift::{command_line, words};
 use super::{Properties, Systemd, systemctl};
@@ -73,7 +70,7 @@ impl Systemd {
         let (properties, globals) = (properties?, Properties::parse(&globals?));
         let (install, running) = (install.clone(), running.clone());
         let needs_reload = properties.get("NeedDaemonReload") == "yes";
-        let launch = files::run_blocking(move || {
+        let launch = run_blocking(move || {
             if !starts_directly(&properties, &install) {
                 return Err(Hidden::Wrapper);
             }

@@ -6,9 +6,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use aegis_updates_host_os::installation::install::resolve;
-use aegis_updates_host_os::process::launch::argument;
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_os::{launch_argument, proc, resolve_install_path};
 
 use super::Properties;
 use super::drift::{command_line, read_script, words};
@@ -43,7 +41,7 @@ pub(crate) fn is_in_unit(pid: u32, unit: &str) -> bool {
 }
 
 /// Returns whether `unit` started process `pid`, which is in its control group. Blocking.
-pub fn started_process(unit: &str, pid: u32) -> bool {
+pub(crate) fn started_process(unit: &str, pid: u32) -> bool {
     let name = unit.split(['.', '@']).next().unwrap_or(unit);
     if COMMAND_RUNNERS.contains(&name) {
         return false;
@@ -77,7 +75,7 @@ pub fn started_process(unit: &str, pid: u32) -> bool {
 /// `pid`, which listens on `port`. It takes the port as soon as that process stops. Blocking.
 ///
 /// `port_flags` are the flags that set the database's port.
-pub fn find_rival(pid: u32, port: u16, port_flags: &[&str]) -> Option<String> {
+pub(crate) fn find_rival(pid: u32, port: u16, port_flags: &[&str]) -> Option<String> {
     let binary = proc::executable_path(pid)?;
     let wanted = "Id,UnitFileState,SubState,MainPID,ExecStart";
     let mut command = Command::new("systemctl");
@@ -105,8 +103,9 @@ fn would_start(unit: &Properties, binary: &Path, port: u16, port_flags: &[&str])
             .flat_map(|it| it.lines())
             .flat_map(self::words),
     );
-    let is_binary = |word: &String| word.starts_with('/') && resolve(Path::new(word)) == binary;
-    let named_port = argument(&words, port_flags).and_then(|it| it.parse::<u16>().ok());
+    let is_binary =
+        |word: &String| word.starts_with('/') && resolve_install_path(Path::new(word)) == binary;
+    let named_port = launch_argument(&words, port_flags).and_then(|it| it.parse::<u16>().ok());
     words.iter().any(is_binary) && named_port.is_none_or(|it| it == port)
 }
 

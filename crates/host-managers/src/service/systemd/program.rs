@@ -5,9 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Install, files, proc};
 use rustix::fs::{StatVfsMountFlags, statvfs};
 use tokio::process::Command;
 
@@ -24,7 +22,7 @@ const EXIT_EXEC: i32 = 203;
 const EXIT_NAMESPACE: i32 = 226;
 
 /// Returns the program that `unit` starts. Blocking.
-pub fn query(unit: &str) -> Option<PathBuf> {
+pub(crate) fn query(unit: &str) -> Option<PathBuf> {
     Properties::query(unit, "ExecStart")?.program()
 }
 
@@ -175,7 +173,7 @@ impl Systemd {
     }
 
     /// Makes the unit start the install path from its next start on.
-    pub async fn bind(&self, install: &Install) -> Result<(), ChangeError> {
+    pub(crate) async fn bind(&self, install: &Install) -> Result<(), ChangeError> {
         let unit = self
             .show(&self.unit, "MainPID,ExecStartPre,RefuseManualStart")
             .await?;

@@ -5,10 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{Install, ProcessIdentity, files, proc};
 use aegis_updates_model::forecast::SaveRisk;
 use serde::{Deserialize, Serialize};
 

@@ -40,7 +40,7 @@ struct Entry {
 
 impl Walk {
     /// Returns an `O_PATH` descriptor of the file that `path` leads to.
-    pub fn open(&mut self, path: &Path, access: Access) -> io::Result<File> {
+    pub(crate) fn open(&mut self, path: &Path, access: Access) -> io::Result<File> {
         let entry = self.resolve(path)?;
         let file = entry.file.ok_or(Errno::NOENT)?;
         let (metadata, user) = (file.metadata()?, entry.directory.metadata()?.uid());
@@ -54,7 +54,7 @@ impl Walk {
     }
 
     /// Returns the directory and the name that `path` leads to, in order to write there.
-    pub fn open_parent(&mut self, path: &Path) -> io::Result<(File, OsString)> {
+    pub(crate) fn open_parent(&mut self, path: &Path) -> io::Result<(File, OsString)> {
         let entry = self.resolve(path)?;
         self.check(&entry.directory, Access::WRITE_OK)?;
         Ok((entry.directory, entry.name))

@@ -8,22 +8,22 @@ use lzma_rust2::XzReader;
 use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
 
 /// Enough for a tar header, the longest signature.
-pub const SIGNATURE_SIZE: usize = 512;
+pub(crate) const SIGNATURE_SIZE: usize = 512;
 /// A web server may compress a file that is already compressed.
 const LAYERS_MAX: usize = 2;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Compression {
+pub(crate) enum Compression {
     Gzip,
     Zstandard,
     Xz,
     Bzip2,
 }
 
-pub type Stream<'a> = Box<dyn Read + 'a>;
+pub(crate) type Stream<'a> = Box<dyn Read + 'a>;
 
 impl Compression {
-    pub const fn detect(start: &[u8]) -> Option<Self> {
+    pub(crate) const fn detect(start: &[u8]) -> Option<Self> {
         match start {
             [0x1f, 0x8b, 8, ..] => Some(Self::Gzip),
             // The second pattern is a skippable frame, with which `pzstd` starts its output.
@@ -37,7 +37,7 @@ impl Compression {
     }
 
     /// Each decoder also reads concatenated streams, which parallel compressors write.
-    pub fn decoder(self, input: Stream<'_>) -> Stream<'_> {
+    pub(crate) fn decoder(self, input: Stream<'_>) -> Stream<'_> {
         match self {
             Self::Gzip => Box::new(MultiGzDecoder::new(input)),
             Self::Zstandard => Box::new(ZstandardFrames::Between(BufReader::new(input))),

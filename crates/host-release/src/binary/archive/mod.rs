@@ -9,8 +9,8 @@
 //! and error classification.
 
 mod compression;
-pub mod extract;
-pub mod release_dirs;
+pub(crate) mod extract;
+pub(crate) mod release_dirs;
 mod sparse;
 #[cfg(test)]
 mod tests;
@@ -24,9 +24,8 @@ use aegis_updates_model::base::digest::Digest;
 use sha2::{Digest as _, Sha256};
 use zip::ZipArchive;
 
-pub use self::compression::SIGNATURE_SIZE;
-use aegis_updates_host_os::storage::copy::ThrottledWriter;
-use aegis_updates_host_os::storage::files;
+pub(crate) use self::compression::SIGNATURE_SIZE;
+use aegis_updates_host_os::{ThrottledWriter, files, run_blocking};
 
 use self::compression::{Compression, Stream, decompress};
 use self::sparse::PaxSparse;
@@ -108,7 +107,7 @@ pub(crate) async fn resolve_binary(
     digest: Digest,
     installed: PathBuf,
 ) -> Result<(PathBuf, Digest), Error> {
-    files::run_blocking(move || {
+    run_blocking(move || {
         let archive = File::open(&file).map_err(staging_error("open", &file))?;
         if !is_archive(&archive) {
             return Ok((PathBuf::new(), digest));

@@ -26,7 +26,7 @@ pub(crate) struct PaxSparse {
 
 impl PaxSparse {
     /// Returns `None` for any other entry, and an error for the obsolete formats 0.0 and 0.1.
-    pub fn of(entry: &mut Entry<'_, impl Read>) -> io::Result<Option<Self>> {
+    pub(crate) fn of(entry: &mut Entry<'_, impl Read>) -> io::Result<Option<Self>> {
         let (mut name, mut size, mut is_sparse) = (None, None, false);
         for extension in entry.pax_extensions()?.into_iter().flatten() {
             let extension = extension?;

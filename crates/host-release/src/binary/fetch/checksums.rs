@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::text::decode_lossy;
+use aegis_updates_host_os::text::decode_lossy;
 use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
 use futures_util::future::join_all;

@@ -11,9 +11,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::storage::copy::ThrottledWriter;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::background;
+use aegis_updates_host_os::{ThrottledWriter, background, files, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use hyper::body::Bytes;
 use sha2::{Digest as _, Sha256};
@@ -139,7 +137,7 @@ pub async fn find_local(directory: &Path, expected: &Digest) -> Result<Option<Do
 /// Removes the partial download for `path`. It is never reused, and it may have filled the disk.
 async fn remove_partial(path: &Path) {
     let part = files::sibling_path(path, ".", ".part");
-    let removed = files::run_blocking(move || files::remove_durably(&part)).await;
+    let removed = run_blocking(move || files::remove_durably(&part)).await;
     if let Err(error) = removed {
         tracing::warn!(%error, "failed to remove a partial download");
     }

@@ -103,7 +103,7 @@ impl FetchConfig {
             return Ok(TlsTrust::System);
         };
         let invalid = |why| invalid("ca_file", format!("{}: {why}", path.display()));
-        let pem = aegis_updates_host_os::storage::files::read_pem(path)
+        let pem = aegis_updates_host_os::files::read_pem(path)
             .map(String::into_bytes)
             .map_err(|error| invalid(error.to_string()))?;
         Ok(TlsTrust::Custom(
@@ -179,7 +179,7 @@ pub(crate) fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
 /// Parses the headers file.
 fn read_headers(path: &Path) -> Result<Vec<ScopedHeader>, Error> {
     let fail = |why: String| invalid("headers_file", format!("{}{why}", path.display()));
-    let text = aegis_updates_host_os::storage::files::read_text(path)
+    let text = aegis_updates_host_os::files::read_text(path)
         .map_err(|error| fail(format!(": {error}")))?;
     let lines = (1..).zip(text.lines().map(str::trim));
     let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));

@@ -4,9 +4,9 @@
 //! any of them, verifies the digest and stores the file.
 
 pub(crate) mod checksums;
-pub mod download;
+pub(crate) mod download;
 pub(crate) mod fetch_config;
-pub mod fetch_error;
-pub mod origin;
-pub mod source;
-pub mod upload;
+pub(crate) mod fetch_error;
+pub(crate) mod origin;
+pub(crate) mod source;
+pub(crate) mod upload;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_os::guarded;
 use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::TlsTrust;
 use aegis_updates_model::base::address::redact_url;
@@ -437,8 +437,5 @@ impl Origin<'_> {
 }
 
 async fn open_local(path: std::path::PathBuf) -> std::io::Result<tokio::fs::File> {
-    aegis_updates_host_os::storage::files::run_blocking(move || {
-        guarded::open(&path).map(Into::into)
-    })
-    .await
+    aegis_updates_host_os::run_blocking(move || guarded::open(&path).map(Into::into)).await
 }

@@ -118,7 +118,11 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    pub fn new(source: &dyn ArtifactSource, limits: &Limits, chunks: mpsc::Sender<Bytes>) -> Self {
+    pub(crate) fn new(
+        source: &dyn ArtifactSource,
+        limits: &Limits,
+        chunks: mpsc::Sender<Bytes>,
+    ) -> Self {
         Self {
             source_name: source.name().to_owned(),
             counter: source.counter(),
@@ -131,7 +135,7 @@ impl Transfer {
     }
 
     /// Returns the number of bytes received so far.
-    pub const fn size(&self) -> u64 {
+    pub(crate) const fn size(&self) -> u64 {
         self.size
     }
 

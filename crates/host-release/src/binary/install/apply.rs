@@ -11,13 +11,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::installation::start_lock;
-use aegis_updates_host_os::storage::digests::{
-    DigestCache, FileIdentity, digest_of, digest_with_identity,
+use aegis_updates_host_os::{
+    DigestCache, FileIdentity, Install, background, copy_contents, digest_of, digest_with_identity,
+    files, guarded, run_blocking, since_boot_ms, start_lock,
 };
-use aegis_updates_host_os::storage::{copy, files, guarded};
-use aegis_updates_host_os::system::{background, boot_clock};
 use aegis_updates_model::base::digest::Digest;
 use rustix::fs::OFlags;
 
@@ -134,7 +131,7 @@ pub async fn apply_before(
     not_after_ms: Option<u64>,
 ) -> Result<Applied, Error> {
     let prepared = prepared.clone();
-    files::run_blocking(move || prepared.apply(not_after_ms)).await
+    run_blocking(move || prepared.apply(not_after_ms)).await
 }
 
 /// Whether the install path holds this binary. If so, also syncs its directory, because the process
@@ -144,7 +141,7 @@ pub async fn is_durably_installed(
     digest: &Digest,
 ) -> Result<bool, Error> {
     let (install, digest) = (install.into(), *digest);
-    files::run_blocking(move || {
+    run_blocking(move || {
         let is_installed = digest_at(&install.installed_file())? == Some(digest);
         if is_installed {
             files::sync_parent(install.swap_path()).map_err(Error::Applying)?;
@@ -157,7 +154,7 @@ pub async fn is_durably_installed(
 /// Removes the files that `prepare` wrote, for example when an update is reverted.
 pub async fn discard(install: impl Into<Install>) -> Result<(), Error> {
     let install = install.into();
-    files::run_blocking(move || remove_prepared_files(&install)).await
+    run_blocking(move || remove_prepared_files(&install)).await
 }
 
 fn remove_prepared_files(install: &Install) -> Result<(), Error> {
@@ -190,7 +187,7 @@ fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result
     let original = guarded::open_input(source).map_err(apply_error("open", source))?;
     let file = files::create_exclusive(&path, 0o600).map_err(apply_error("create", &path))?;
     fail_point("prepare.created");
-    copy::copy_contents(&original, &file).map_err(apply_error("copy to", &path))?;
+    copy_contents(&original, &file).map_err(apply_error("copy to", &path))?;
     fail_point("prepare.copied");
     match &installed {
         Some(installed) => attributes::preserve(installed, &file, &path)?,
@@ -224,7 +221,7 @@ fn link_prepared(install: &Install, expected: &Digest) -> Result<(), Error> {
         let partial = files::sibling_path(&path, ".", ".aegis-updates-part");
         let file =
             files::create_exclusive(&partial, 0o600).map_err(apply_error("create", &partial))?;
-        copy::copy_contents(&program, &file).map_err(apply_error("copy to", &partial))?;
+        copy_contents(&program, &file).map_err(apply_error("copy to", &partial))?;
         inherit_attributes(&installed, &file, &path, expected)
             .inspect_err(|_| drop(files::remove_durably(&partial)))?;
         files::rename_durably(&partial, &path).map_err(Error::Applying)?;
@@ -291,7 +288,7 @@ impl Prepared {
     /// attributes.
     pub async fn is_ready(&self) -> bool {
         let prepared = self.clone();
-        let result = files::run_blocking(move || {
+        let result = run_blocking(move || {
             if plain_identity(&prepared.program())? != Some(prepared.identity) {
                 return Ok(false);
             }
@@ -314,7 +311,7 @@ impl Prepared {
     /// changed.
     pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
         let current = self.clone();
-        *self = files::run_blocking(move || {
+        *self = run_blocking(move || {
             let was_intact = current.current_identity() == Some(current.identity);
             if !start_lock::set_locked(&current.install, &current.file, locked)
                 .map_err(Error::Applying)?
@@ -367,7 +364,7 @@ impl Prepared {
             _ => return Err(self.modified_error(&self.path)),
         }
         fail_point("swap.before");
-        if not_after_ms.is_some_and(|deadline_ms| boot_clock::now_ms() > deadline_ms) {
+        if not_after_ms.is_some_and(|deadline_ms| since_boot_ms() > deadline_ms) {
             return Err(Error::PermitExpired);
         }
         files::rename_durably(&self.path, swap_target).map_err(Error::Applying)?;

@@ -6,7 +6,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-use aegis_updates_host_os::storage::files::errno_context;
+use aegis_updates_host_os::files::errno_context;
 use rustix::fs::{Gid, Uid, XattrFlags};
 
 use crate::binary::Error;

@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::digests::{DigestCache, digest_of};
-use aegis_updates_host_os::storage::{copy, files, guarded};
-use aegis_updates_host_os::system::background;
+use aegis_updates_host_os::{
+    DigestCache, background, copy_contents, digest_of, files, guarded, proc,
+};
 use aegis_updates_model::base::digest::Digest;
 
 use crate::binary::Error;
@@ -102,7 +101,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
     let copy =
         files::create_exclusive(&temp_path, 0o700).map_err(apply_error("create", &temp_path))?;
     fail_point("backup.created");
-    copy::copy_contents(&source, &copy).map_err(apply_error("copy to", &temp_path))?;
+    copy_contents(&source, &copy).map_err(apply_error("copy to", &temp_path))?;
     fail_point("backup.copied");
     copy.sync_all().map_err(apply_error("sync", &temp_path))?;
     let actual_digest = digest_of(&copy).map_err(apply_error("read back", &temp_path))?;

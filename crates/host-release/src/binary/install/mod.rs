@@ -1,9 +1,9 @@
 //! Backs up the installed binary and replaces it atomically.
 
-pub mod apply;
-pub mod attributes;
-pub mod backup;
-pub mod private_copy;
-pub mod running;
+pub(crate) mod apply;
+pub(crate) mod attributes;
+pub(crate) mod backup;
+pub(crate) mod private_copy;
+pub(crate) mod running;
 #[cfg(test)]
 mod start_lock_tests;

@@ -1,16 +1,14 @@
 //! Gives a node its own binary again, if leaving a cluster has turned its path into a link.
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::installation::private_link::exists;
-use aegis_updates_host_os::storage::files::{self, io_context};
-use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{Install, files, guarded, has_private_link};
 
 use crate::binary::install::running::install_copy;
 
 /// Replaces the link, if there is one, with a copy of the binary that it would start. Returns
 /// whether there was one.
 pub fn replace_with_copy(install: &Install) -> Result<bool, files::Error> {
-    if !exists(install) {
+    if !has_private_link(install) {
         return Ok(false);
     }
     let own = install.program();
@@ -24,7 +22,7 @@ pub fn replace_with_copy(install: &Install) -> Result<bool, files::Error> {
 mod tests {
     use std::fs;
 
-    use aegis_updates_host_os::installation::private_link::create;
+    use aegis_updates_host_os::create_private_link;
 
     use super::*;
 
@@ -38,7 +36,7 @@ mod tests {
         }
         assert!(!replace_with_copy(&install).unwrap());
         for _ in 0..2 {
-            create(&own, &shared).unwrap();
+            create_private_link(&own, &shared).unwrap();
         }
         fs::write(&shared, "new").unwrap();
         assert_eq!(fs::read_to_string(&own).unwrap(), "new");

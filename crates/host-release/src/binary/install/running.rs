@@ -4,8 +4,8 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{self, io_context};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, proc, run_blocking};
 use rustix::fs::StatVfsMountFlags;
 
 use super::attributes;
@@ -17,7 +17,7 @@ pub async fn copy_running_binary(pid: u32, install_path: &Path) -> anyhow::Resul
         return Ok(());
     }
     let path = install_path.to_owned();
-    Ok(files::run_blocking(move || install_running_binary(pid, &path)).await?)
+    Ok(run_blocking(move || install_running_binary(pid, &path)).await?)
 }
 
 /// Atomically replaces `path` with the binary that process `pid` runs. Blocking.

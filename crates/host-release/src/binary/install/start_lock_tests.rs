@@ -6,11 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::installation::start_lock::{
-    installed_mode, is_locked, lock_file_path, unlock,
-};
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::start_lock::{is_locked, unlock};
+use aegis_updates_host_os::testing::{installed_mode, lock_file_path};
+use aegis_updates_host_os::{Install, files};
 use aegis_updates_model::base::digest::Digest;
 
 use crate::binary::{apply_before, apply_binary, discard, prepare};

@@ -10,10 +10,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::http::handover::{Outcome, Transfer};
-use aegis_updates_host_database::adapter::{Adapter, Http, Peer};
-use aegis_updates_host_os::storage::files::{self, run_blocking};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_database::http::{Http, Outcome, Transfer};
+use aegis_updates_host_database::{Adapter, Peer};
+use aegis_updates_host_os::{MutexExt as _, files, run_blocking};
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::handover::{Handover, HandoverFacts, Standing};
 use aegis_updates_model::fleet::view::Sample;

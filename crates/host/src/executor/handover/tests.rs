@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use aegis_updates_host_database::adapter::http::Connection;
+use aegis_updates_host_database::http::Connection;
 use aegis_updates_model::base::ids::PlanId;
 use serde_json::json;
 use tempfile::TempDir;

@@ -6,14 +6,10 @@ mod first_start;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_managers::service::relocation::Relocation;
-use aegis_updates_host_managers::{RunningProcess, ServiceNeeds};
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{io_failure, run_blocking};
-use aegis_updates_host_os::storage::json_file;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_release::binary::install::running::install_running_binary;
+use aegis_updates_host_managers::{Relocation, RunningProcess, ServiceNeeds};
+use aegis_updates_host_os::files::io_failure;
+use aegis_updates_host_os::{ProcessIdentity, json_file, proc, run_blocking, since_boot_ms};
+use aegis_updates_host_release::install_running_binary;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::data::error::DataError;
@@ -66,11 +62,11 @@ struct Survey {
 }
 
 impl Follower {
-    pub fn problem(&self) -> Option<String> {
+    pub(crate) fn problem(&self) -> Option<String> {
         Some(self.problem.borrow().as_ref()?.describe(&self.path))
     }
 
-    pub fn is_between_plans(&self) -> bool {
+    pub(crate) fn is_between_plans(&self) -> bool {
         *self.is_between_plans.borrow()
     }
 }
@@ -287,7 +283,7 @@ impl Executor {
         // The file may hold the binary that this node is about to leave.
         own.history
             .follow(file, false, &[(node.clone(), Some(state.own.clone()))]);
-        if let Some(digest) = latest.settled(boot_clock::now_ms()) {
+        if let Some(digest) = latest.settled(since_boot_ms()) {
             let version = latest.running().map(|it| it.version);
             let version = version.or_else(|| self.link.version_of(digest));
             if let Some(version) = version {

@@ -11,17 +11,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::fence_source;
-use aegis_updates_host_os::process::idle::is_computing;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::process::tcp::{self, Socket, StateFlags, Traffic};
+use aegis_updates_host_database::fence_source;
+use aegis_updates_host_os::tcp::{Socket, StateFlags, Traffic};
+use aegis_updates_host_os::{is_computing, proc, tcp};
 use tokio::task::block_in_place;
 use tokio::time::{Instant, sleep};
 
 use super::{ListenerSettings, OWN_MARK, POLL_INTERVAL};
 
 /// How long a request may take to finish, and how long the database may then take to abandon it.
-pub const REQUEST_GRACE: Duration = Duration::from_secs(5);
+pub(crate) const REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// A shorter silence may be the pause before a request, or within a response.
 const QUIET_MS: u32 = 300;
 /// A load balancer has drained the node, so it sends no further request.
@@ -31,7 +30,7 @@ const PAUSE_MS: u32 = 4;
 /// Up to this many segments may be a TLS handshake, which a request follows at once.
 const HANDSHAKE_SEGMENTS: u32 = 4;
 
-pub struct Clients<'a> {
+pub(crate) struct Clients<'a> {
     settings: &'a ListenerSettings,
     /// The sockets that were reset, or whose request could not be cut.
     inodes: Vec<u64>,
@@ -41,7 +40,7 @@ pub struct Clients<'a> {
 }
 
 impl<'a> Clients<'a> {
-    pub const fn of(settings: &'a ListenerSettings) -> Self {
+    pub(crate) const fn of(settings: &'a ListenerSettings) -> Self {
         Self {
             settings,
             inodes: Vec::new(),
@@ -52,7 +51,7 @@ impl<'a> Clients<'a> {
 
     /// Resets each connection when its request has finished, or after `grace`. Fails if a request is
     /// left that the kernel cannot cut.
-    pub async fn disconnect(&mut self, grace: Duration) -> io::Result<()> {
+    pub(crate) async fn disconnect(&mut self, grace: Duration) -> io::Result<()> {
         let (began, mut first_seen) = (Instant::now(), BTreeMap::new());
         loop {
             let is_early = began.elapsed() < grace.min(Duration::from_millis(QUIET_MS.into()));
@@ -100,7 +99,7 @@ impl<'a> Clients<'a> {
 
     /// Waits until the database has closed the sockets, which Aegis does only after the statement
     /// that it is executing. Returns whether a request may still be running.
-    pub async fn settle(self) -> bool {
+    pub(crate) async fn settle(self) -> bool {
         let deadline = Instant::now() + REQUEST_GRACE;
         if self.inodes.is_empty() {
             return self.has_cut_request;

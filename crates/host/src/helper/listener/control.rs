@@ -26,11 +26,9 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_host_database::copies::is_missing;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::storage::files::{Error, io_context};
-use aegis_updates_host_os::storage::{files, json_file};
-use aegis_updates_host_os::system::boot_clock;
+use aegis_updates_host_database::is_missing;
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::{ProcessIdentity, files, json_file, since_boot_ms};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::Fence;
 use aegis_updates_node::data::fence::{Order, Terms};
@@ -38,7 +36,7 @@ use aegis_updates_node::data::replication::Report;
 
 /// The directory that holds these files and the stored writes.
 #[derive(Debug, Clone)]
-pub struct Control {
+pub(crate) struct Control {
     directory: PathBuf,
 }
 
@@ -48,21 +46,21 @@ pub(super) struct Flag(&'static str);
 
 impl Flag {
     /// Every replicated write is stored. If `lock` is free, the listener was killed.
-    pub const ACTIVE: Self = Self("active");
+    pub(crate) const ACTIVE: Self = Self("active");
     /// Peers and clients reach the database.
-    pub const OPEN: Self = Self("open");
+    pub(crate) const OPEN: Self = Self("open");
     /// Clients may be refused, so the daemon must use `FENCE_SOURCE`.
-    pub const MARKER: Self = Self("marker");
+    pub(crate) const MARKER: Self = Self("marker");
     /// The same for `FENCE_SOURCE_V6`.
-    pub const MARKER_V6: Self = Self("marker.v6");
+    pub(crate) const MARKER_V6: Self = Self("marker.v6");
     /// The fence cut a request.
-    pub const CUT: Self = Self("cut");
+    pub(crate) const CUT: Self = Self("cut");
     /// The hold has no fence, because a request could not be cut or clients are not shut out.
-    pub const UNFENCED: Self = Self("unfenced");
+    pub(crate) const UNFENCED: Self = Self("unfenced");
     /// Clients that were waiting have been refused.
-    pub const REFUSED: Self = Self("refused");
+    pub(crate) const REFUSED: Self = Self("refused");
     /// The listener did not run for a while. This is part of the report.
-    pub const PAUSED: Self = Self("paused");
+    pub(crate) const PAUSED: Self = Self("paused");
 }
 
 /// Returns the file that exists while this host may refuse its database's clients. `directory` is
@@ -72,7 +70,7 @@ pub fn fence_marker(directory: &Path) -> PathBuf {
 }
 
 impl Control {
-    pub fn new(parent: &Path) -> Self {
+    pub(crate) fn new(parent: &Path) -> Self {
         Self {
             directory: parent.join("writes"),
         }
@@ -88,17 +86,17 @@ impl Control {
     }
 
     /// Removes the `release` file, so that the listener stores writes and does not replay them.
-    pub fn hold(&self) -> Result<(), DataError> {
+    pub(crate) fn hold(&self) -> Result<(), DataError> {
         self.renew_lease()?;
         self.set_terms(&Terms::Everyone)?;
         files::remove_durably(&self.directory.join("release")).map_err(failed)
     }
 
-    pub fn set_terms(&self, terms: &Terms) -> Result<(), DataError> {
+    pub(crate) fn set_terms(&self, terms: &Terms) -> Result<(), DataError> {
         self.write_terms("terms", terms).map_err(failed)
     }
 
-    pub fn terms(&self) -> Terms {
+    pub(crate) fn terms(&self) -> Terms {
         self.read_terms("terms")
     }
 
@@ -106,7 +104,7 @@ impl Control {
         self.write_terms("terms-in-effect", terms)
     }
 
-    pub fn terms_in_effect(&self) -> Terms {
+    pub(crate) fn terms_in_effect(&self) -> Terms {
         self.read_terms("terms-in-effect")
     }
 
@@ -133,7 +131,7 @@ impl Control {
     }
 
     /// If this fails, clients wait for their whole time.
-    pub fn set_given_up(&self, has_given_up: bool) {
+    pub(crate) fn set_given_up(&self, has_given_up: bool) {
         let _ = self.set_file("given-up", has_given_up && self.directory.exists());
     }
 
@@ -142,12 +140,12 @@ impl Control {
     }
 
     /// Returns whether waiting clients were refused since the last call.
-    pub fn take_refusal(&self) -> bool {
+    pub(crate) fn take_refusal(&self) -> bool {
         self.has(Flag::REFUSED) && self.set(Flag::REFUSED, false).is_ok()
     }
 
     /// Whether a hold keeps clients from connecting, with or without a fence.
-    pub fn shuts_clients_out(&self) -> bool {
+    pub(crate) fn shuts_clients_out(&self) -> bool {
         (self.has(Flag::MARKER) || self.has(Flag::MARKER_V6))
             && !self.is_released()
             && self.is_intercepting_writes()
@@ -155,12 +153,12 @@ impl Control {
     }
 
     /// Allows the listener to start the replay.
-    pub fn release(&self) -> Result<(), DataError> {
+    pub(crate) fn release(&self) -> Result<(), DataError> {
         self.touch("release").map_err(failed)
     }
 
     /// Sets whether the listener stays after the replay, and renews its lease.
-    pub fn set_wanted(&self, is_wanted: bool) -> Result<(), DataError> {
+    pub(crate) fn set_wanted(&self, is_wanted: bool) -> Result<(), DataError> {
         self.renew_lease()?;
         self.set_file("standby", is_wanted).map_err(failed)
     }
@@ -216,12 +214,12 @@ impl Control {
     /// block.
     pub(super) fn announce(&self) -> Result<(), Error> {
         let path = self.directory.join("listener");
-        let linked = std::os::unix::fs::symlink(boot_clock::now_ms().to_string(), &path);
+        let linked = std::os::unix::fs::symlink(since_boot_ms().to_string(), &path);
         linked.map_err(io_context("create", &path))
     }
 
     /// Identifies the listener that would store a write if the database were down.
-    pub fn listener_id(&self) -> Option<u64> {
+    pub(crate) fn listener_id(&self) -> Option<u64> {
         if !self.is_running() {
             return None;
         }
@@ -232,7 +230,7 @@ impl Control {
     }
 
     /// Starts this listener's fence with the given number, through which `admitted` packets have passed.
-    pub fn raise_fence(&self, number: u64, admitted: u64) -> Result<(), Error> {
+    pub(crate) fn raise_fence(&self, number: u64, admitted: u64) -> Result<(), Error> {
         let listener = ProcessIdentity::from_pid(std::process::id());
         let path = self.directory.join("fence");
         let mut text = serde_json::json!([listener, number]).to_string();
@@ -250,7 +248,7 @@ impl Control {
     }
 
     /// Returns the fence, if the listener that raised it is still running.
-    pub fn fence(&self) -> Option<Fence> {
+    pub(crate) fn fence(&self) -> Option<Fence> {
         let fence = Fence(fs::read_to_string(self.directory.join("fence")).ok()?);
         let (listener, _number): (ProcessIdentity, u64) =
             serde_json::from_str(fence.hold()).ok()?;
@@ -258,11 +256,11 @@ impl Control {
     }
 
     /// Whether the fence cut a request that the database was not seen to finish.
-    pub fn has_running_request(&self) -> bool {
+    pub(crate) fn has_running_request(&self) -> bool {
         !self.is_clear(Flag::CUT)
     }
 
-    pub fn is_running(&self) -> bool {
+    pub(crate) fn is_running(&self) -> bool {
         matches!(self.probe_lock(), Err(TryLockError::WouldBlock))
     }
 
@@ -285,14 +283,14 @@ impl Control {
     }
 
     /// Whether the listener has done all that it can to keep writes from the database.
-    pub fn is_holding(&self, refuses_clients: bool) -> bool {
+    pub(crate) fn is_holding(&self, refuses_clients: bool) -> bool {
         self.terms_in_effect() == Terms::Everyone
             && self.is_intercepting_writes()
             && (!refuses_clients || self.fence().is_some() || self.has(Flag::UNFENCED))
     }
 
     /// Whether the listener has replayed every write, and clients can connect again.
-    pub fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         let is_open = self.is_stopped() || self.has(Flag::OPEN);
         is_open && self.is_clear(Flag::ACTIVE) && self.is_queue_empty()
     }
@@ -309,7 +307,7 @@ impl Control {
 
     /// Takes the listener's lock, or returns `None` if another listener holds it. Retries, because
     /// `probe_lock` also takes the lock briefly.
-    pub async fn lock(&self) -> Result<Option<File>, Error> {
+    pub(crate) async fn lock(&self) -> Result<Option<File>, Error> {
         self.set_file("lock", true)?;
         let path = self.directory.join("lock");
         let lock = File::open(&path).map_err(io_context("open", &path))?;
@@ -324,7 +322,7 @@ impl Control {
         Ok(None)
     }
 
-    pub fn report(&self) -> Result<Report, DataError> {
+    pub(crate) fn report(&self) -> Result<Report, DataError> {
         let report = json_file::read(&self.directory.join("report.json"));
         let mut report: Report = report.map_err(failed)?.unwrap_or_default();
         let refusals = fs::metadata(self.directory.join("lock")).map_or(0, |lock| lock.len());
@@ -351,7 +349,7 @@ impl Control {
         self.remove("report.json").map_err(failed)
     }
 
-    pub fn record_error(&self, error: &str) {
+    pub(crate) fn record_error(&self, error: &str) {
         // If this fails too, the daemon reports a timeout.
         let _ = files::write_durably(&self.directory.join("error"), error.as_bytes(), 0o600);
     }

@@ -9,7 +9,7 @@ use super::clients::{Clients, REQUEST_GRACE};
 use super::control::Flag;
 
 /// Lasts from the daemon's order until the listener is released and the database is up.
-pub struct FenceRaiser<'a> {
+pub(crate) struct FenceRaiser<'a> {
     listener: &'a Listener,
     stage: Stage<'a>,
     /// The terms that were last applied, or tried.
@@ -31,7 +31,7 @@ enum Stage<'a> {
 }
 
 impl<'a> FenceRaiser<'a> {
-    pub const fn new(listener: &'a Listener) -> Self {
+    pub(crate) const fn new(listener: &'a Listener) -> Self {
         Self {
             listener,
             terms: Terms::Everyone,
@@ -40,12 +40,12 @@ impl<'a> FenceRaiser<'a> {
         }
     }
 
-    pub const fn have_requests_ended(&self) -> bool {
+    pub(crate) const fn have_requests_ended(&self) -> bool {
         matches!(self.stage, Stage::RequestsEnded(_))
     }
 
     /// Does the work that is due in `mode`.
-    pub async fn advance(&mut self, mode: Mode, order: &Order) -> Result<()> {
+    pub(crate) async fn advance(&mut self, mode: Mode, order: &Order) -> Result<()> {
         let terms = match order {
             Order::Restart(terms) => Some(terms),
             Order::Stay | Order::Leave => None,
@@ -101,7 +101,7 @@ impl<'a> FenceRaiser<'a> {
         Ok(control.confirm_terms(terms)?)
     }
 
-    pub async fn end(mut self) -> Result<()> {
+    pub(crate) async fn end(mut self) -> Result<()> {
         self.stage = Stage::Open;
         self.apply(&Terms::Everyone).await?;
         Ok(self.listener.control.lower_fence()?)

@@ -6,8 +6,7 @@
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
 
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_os::system::mutex::MutexExt;
+use aegis_updates_host_os::{MutexExt, since_boot_ms};
 use aegis_updates_node::data::fence::Order;
 use aegis_updates_node::data::replication::PAUSE_MAX_MS;
 use tokio::time::sleep;
@@ -18,14 +17,14 @@ use super::control::{Control, Flag};
 const LEASE_MS: u64 = 30_000;
 const TICK: Duration = Duration::from_millis(100);
 
-pub struct Lease {
+pub(crate) struct Lease {
     control: Control,
     /// The last renewal, and how long the listener has run since it saw that one.
     last: Mutex<(Option<SystemTime>, u64)>,
 }
 
 impl Lease {
-    pub fn new(control: Control) -> Self {
+    pub(crate) fn new(control: Control) -> Self {
         Self {
             control,
             last: Mutex::default(),
@@ -33,11 +32,11 @@ impl Lease {
     }
 
     /// Whether the replay may start, because the daemon has allowed it or is gone.
-    pub fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         self.control.is_released() || self.advance(0)
     }
 
-    pub fn order(&self) -> Order {
+    pub(crate) fn order(&self) -> Order {
         if self.advance(0) {
             Order::Leave
         } else {
@@ -46,11 +45,11 @@ impl Lease {
     }
 
     /// Counts the time until the future is dropped.
-    pub async fn keep_time(&self, has_peers: bool) {
-        let mut last_ms = boot_clock::now_ms();
+    pub(crate) async fn keep_time(&self, has_peers: bool) {
+        let mut last_ms = since_boot_ms();
         loop {
             sleep(TICK).await;
-            let elapsed_ms = boot_clock::now_ms() - last_ms;
+            let elapsed_ms = since_boot_ms() - last_ms;
             last_ms += elapsed_ms;
             self.tick(elapsed_ms, has_peers);
         }

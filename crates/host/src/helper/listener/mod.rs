@@ -45,14 +45,16 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::control::Control;
 use self::control::Flag;
-pub use self::control::{Control, fence_marker};
+pub use self::control::fence_marker;
 use self::fence_raiser::FenceRaiser;
 use self::lease::Lease;
 use self::queue::Queue;
 use self::rules::Rules;
-pub use self::rules::probe;
-pub use self::source::{Obstacle, try_source};
+pub(crate) use self::rules::probe;
+pub(crate) use self::source::Obstacle;
+pub(crate) use self::source::try_source;
 use self::state::State;
 use self::upstream::Upstream;
 
@@ -87,7 +89,7 @@ pub struct ListenerSettings {
 impl ListenerSettings {
     /// Whether a listener with these settings can stay in place of one with `wanted`. Replacing it
     /// would leave a moment without protection.
-    pub fn covers(&self, wanted: &Self) -> bool {
+    pub(crate) fn covers(&self, wanted: &Self) -> bool {
         self.database == wanted.database
             && self.bind == wanted.bind
             && self.refuses_clients == wanted.refuses_clients
@@ -115,7 +117,7 @@ struct Listener {
 
 /// Runs until every stored write is delivered and the listener is dismissed. An error is also written
 /// to a file for the daemon.
-pub async fn run(settings: ListenerSettings, directory: &Path) -> Result<()> {
+pub(crate) async fn run(settings: ListenerSettings, directory: &Path) -> Result<()> {
     let control = Control::new(directory);
     let Some(lock) = control.lock().await? else {
         return Ok(());

@@ -35,7 +35,7 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_millis(CLIENT_WAIT.0 + 30_00
 const BACKLOG: u32 = 1024;
 
 /// Opens a transparent socket for each address family in which a peer can reach the database.
-pub fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> {
+pub(crate) fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> {
     let is_used = |loopback: &IpAddr| {
         let is_same_family = |address: &IpAddr| address.is_ipv4() == loopback.is_ipv4();
         // The IPv6 wildcard accepts both families.
@@ -58,7 +58,7 @@ pub fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> {
 }
 
 /// Serves the diverted connections, and closes those that were made to the socket's own port.
-pub async fn accept(socket: TcpListener, listener: Arc<Listener>) {
+pub(crate) async fn accept(socket: TcpListener, listener: Arc<Listener>) {
     let is_diverted = |local: SocketAddr| local.port() == listener.settings.database.port();
     loop {
         match socket.accept().await {

@@ -9,8 +9,8 @@ use std::collections::VecDeque;
 use std::fs;
 use std::path::PathBuf;
 
-use aegis_updates_host_os::storage::files::{self, Error, io_context};
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::{files, unix_ms};
 use aegis_updates_node::data::replication::Report;
 
 use super::control::{Control, Flag};

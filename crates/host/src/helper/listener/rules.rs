@@ -17,8 +17,8 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::{FENCE_SOURCE_V6, fence_source};
-use aegis_updates_host_os::system::tools::{run_ip, run_tool, tool_command};
+use aegis_updates_host_database::{FENCE_SOURCE_V6, fence_source};
+use aegis_updates_host_os::{run_ip, run_tool, tool_command};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::CLIENT_WAIT;
 use aegis_updates_node::data::fence::Mode;
@@ -36,7 +36,7 @@ const GROUP_LEVELS: u32 = 12;
 const SYN: &str = "tcp flags & (syn | ack) == syn";
 
 /// An installed table. Dropping it removes the table.
-pub struct Rules {
+pub(crate) struct Rules {
     table: Table,
     mode: Mode,
     /// When clients were first shut out.
@@ -57,7 +57,7 @@ struct Table {
 
 /// Asks the kernel whether it would accept the rules, without installing them. Ports 1 and 2 are
 /// placeholders.
-pub async fn probe() -> Result<(), DataError> {
+pub(crate) async fn probe() -> Result<(), DataError> {
     let address = IpAddr::from(Ipv4Addr::LOCALHOST);
     let settings = ListenerSettings {
         database: (address, 1).into(),
@@ -75,14 +75,14 @@ pub async fn probe() -> Result<(), DataError> {
 
 /// Adds the exempt IPv6 address. It is deprecated, so that the kernel avoids it as the source of other
 /// connections. It stays until a reboot, because open connections and this host's other nodes use it.
-pub async fn add_ipv6_source() -> Result<(), DataError> {
+pub(crate) async fn add_ipv6_source() -> Result<(), DataError> {
     let arguments = format!("address replace {FENCE_SOURCE_V6}/128 dev lo nodad preferred_lft 0");
     run_ip(&arguments).await
 }
 
 impl Rules {
     /// Creates the table in mode `Off`. Also returns the process whose exit removes it.
-    pub async fn install(
+    pub(crate) async fn install(
         settings: &ListenerSettings,
         targets: Vec<SocketAddr>,
     ) -> Result<(Self, Child)> {
@@ -112,17 +112,17 @@ impl Rules {
         Ok((rules, nft))
     }
 
-    pub const fn mode(&self) -> Mode {
+    pub(crate) const fn mode(&self) -> Mode {
         self.mode
     }
 
-    pub const fn makes_clients_wait(&self) -> bool {
+    pub(crate) const fn makes_clients_wait(&self) -> bool {
         self.is_waiting
     }
 
     /// Replaces the rules atomically, and returns once the new ones are in effect. Setting the same
     /// mode again ends a wait that has lasted `CLIENT_WAIT`.
-    pub async fn set(&mut self, mode: Mode) -> Result<()> {
+    pub(crate) async fn set(&mut self, mode: Mode) -> Result<()> {
         let since = self.shut_since.unwrap_or_else(Instant::now);
         self.shut_since = mode.shuts_clients_out().then_some(since);
         let is_waiting = mode.shuts_clients_out()
@@ -140,7 +140,7 @@ impl Rules {
     }
 
     /// Exempts the processes of a control group from the rules, by giving their packets the mark.
-    pub async fn admit(&mut self, group: &str) -> Result<()> {
+    pub(crate) async fn admit(&mut self, group: &str) -> Result<()> {
         ensure!(!group.contains(['"', '\n']), "invalid control group");
         // `nft` resolves the path under /sys/fs/cgroup, where a hybrid system has version 1.
         let is_hybrid = Path::new("/sys/fs/cgroup/unified").exists();
@@ -161,7 +161,7 @@ impl Rules {
     }
 
     /// Undoes `admit`, and returns how many packets this table has ever admitted.
-    pub async fn end_admission(&mut self) -> Result<u64> {
+    pub(crate) async fn end_admission(&mut self) -> Result<u64> {
         let name = self.table.name.clone();
         self.commit(vec![format!("flush chain {name} output")])
             .await?;

@@ -3,9 +3,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::{FENCE_SOURCE, fence_source};
-use aegis_updates_host_os::process::tcp::{self, StateFlags};
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_database::{FENCE_SOURCE, fence_source};
+use aegis_updates_host_os::tcp::StateFlags;
+use aegis_updates_host_os::{run_blocking, tcp};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
@@ -43,7 +43,7 @@ fn range(database: &SocketAddr) -> String {
 }
 
 /// Returns `None` if nothing can be concluded, for example because the database is down.
-pub async fn try_source(database: SocketAddr) -> Option<Result<(), Obstacle>> {
+pub(crate) async fn try_source(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     let server = accepting_socket(database).await?;
     if attempt(database).await?.is_ok() {
         return Some(Ok(()));

@@ -11,7 +11,7 @@ use super::queue::Queue;
 use super::rules::Rules;
 
 /// Where writes go. One lock covers it, so no write is stored while the mode changes.
-pub struct State {
+pub(crate) struct State {
     pub control: Control,
     pub rules: Rules,
     /// `None` while writes go straight to the database.
@@ -25,12 +25,12 @@ pub struct State {
 }
 
 impl State {
-    pub fn has_writes(&self) -> bool {
+    pub(crate) fn has_writes(&self) -> bool {
         self.queue.as_ref().is_some_and(|it| it.length() > 0)
     }
 
     /// Enters a mode that `next_mode` has chosen, unless a new hold has outdated that choice.
-    pub async fn enter(&mut self, mode: Mode, lease: &Lease) -> Result<()> {
+    pub(crate) async fn enter(&mut self, mode: Mode, lease: &Lease) -> Result<()> {
         if self.rules.mode().shuts_clients_out() != mode.shuts_clients_out() {
             self.control.lower_fence()?;
         }

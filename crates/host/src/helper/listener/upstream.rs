@@ -6,8 +6,8 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::count::next_forwarded_for;
-use aegis_updates_host_database::adapter::fence_source;
+use aegis_updates_host_database::aegis::next_forwarded_for;
+use aegis_updates_host_database::fence_source;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, Response, StatusCode, header};
 use hyper::client::conn::http1;
@@ -41,7 +41,7 @@ pub(crate) struct Upstream {
 
 /// The outcome of sending one statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     Applied,
     /// The database responded with an error, so the statement is not sent again.
     Rejected,

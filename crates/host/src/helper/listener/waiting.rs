@@ -8,7 +8,7 @@ use std::net::SocketAddr;
 use std::pin::pin;
 use std::time::Duration;
 
-use aegis_updates_host_os::process::tcp;
+use aegis_updates_host_os::tcp;
 use aegis_updates_model::data::fence::CLIENT_WAIT;
 use aegis_updates_node::data::fence::Mode;
 use axum::body::{Body, Bytes, HttpBody};
@@ -33,14 +33,14 @@ const ORDER_MAX: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy)]
-pub struct Connection {
+pub(crate) struct Connection {
     pub local: SocketAddr,
     pub remote: SocketAddr,
 }
 
 /// Returns a slot for each request that may wait. Each needs two files, and half of all files are left
 /// for the peers' writes.
-pub fn slots() -> Semaphore {
+pub(crate) fn slots() -> Semaphore {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     let _ = setrlimit(Resource::Nofile, limit);
@@ -50,7 +50,7 @@ pub fn slots() -> Semaphore {
 
 /// Runs `send` once the database serves clients. Returns `None` if the request must not be delivered.
 /// Writes that had to wait are sent in order of arrival, and delay the next fence.
-pub async fn deliver<T>(
+pub(crate) async fn deliver<T>(
     listener: &Listener,
     connection: Connection,
     is_write: bool,
@@ -116,7 +116,7 @@ async fn await_turn(
 /// Aegis's own clients send one for each new connection, and a unit may send one to complete its start.
 ///
 /// It passes the fence, so the database can close its port or exit with the check under way.
-pub async fn check_health(
+pub(crate) async fn check_health(
     listener: &Listener,
     connection: Connection,
     request: Request<Bytes>,
@@ -176,7 +176,7 @@ impl Connection {
 
     /// Returns a body that fails if its client has gone. If a body exceeds the kernel's buffers, the
     /// client's close arrives only with its last part.
-    pub fn guard(self, body: Body) -> Body {
+    pub(crate) fn guard(self, body: Body) -> Body {
         if body.is_end_stream() {
             return body;
         }

@@ -7,12 +7,10 @@ mod restart;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::process::tcp::{self, StateFlags};
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::address::is_local;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::tcp::StateFlags;
+use aegis_updates_host_os::{
+    MutexExt as _, is_local_address, proc, run_blocking, since_boot_ms, tcp,
+};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::shut_out::FenceCause;
@@ -76,7 +74,7 @@ impl FenceControl {
     }
 
     /// Whether a listener keeps clients from the database.
-    pub fn shuts_clients_out(&self) -> bool {
+    pub(crate) fn shuts_clients_out(&self) -> bool {
         self.site.control().shuts_clients_out()
     }
 
@@ -93,30 +91,30 @@ impl FenceControl {
     }
 
     /// Records the result of `Host::is_restart_progressing`.
-    pub fn note_progress(&self, is_progressing: bool) {
+    pub(crate) fn note_progress(&self, is_progressing: bool) {
         let earlier = self.is_progressing.locked().replace(is_progressing);
         if earlier != Some(is_progressing) {
             self.site.control().set_given_up(!is_progressing);
         }
     }
 
-    pub fn has_given_up(&self) -> bool {
+    pub(crate) fn has_given_up(&self) -> bool {
         *self.is_progressing.locked() == Some(false)
     }
 
     /// Returns why clients are still shut out, although the host has given up.
-    pub fn cause(&self) -> Option<FenceCause> {
+    pub(crate) fn cause(&self) -> Option<FenceCause> {
         let cause = self.cause.locked().map(|(cause, _)| cause);
         cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
     }
 
     /// Lets clients in if the host has given up and the fence protects nothing. Called every second.
-    pub async fn review(&self, probe: &HealthProbe) -> Result<(), DataError> {
+    pub(crate) async fn review(&self, probe: &HealthProbe) -> Result<(), DataError> {
         if !self.has_given_up() || !self.shuts_clients_out() {
             *self.cause.locked() = None;
             return Ok(());
         }
-        let (now_ms, earlier) = (boot_clock::now_ms(), *self.cause.locked());
+        let (now_ms, earlier) = (since_boot_ms(), *self.cause.locked());
         let earlier = earlier.map(|(cause, since_ms)| (cause, now_ms - since_ms));
         match review(
             &State::load(&self.site.helper).await?.records,
@@ -144,7 +142,7 @@ impl FenceControl {
     }
 
     /// Whether the last comparison failed only because the database refused to serve some data.
-    pub async fn lacks_only_access(&self) -> bool {
+    pub(crate) async fn lacks_only_access(&self) -> bool {
         let state = State::load(&self.site.helper).await.ok();
         let restart = state.as_ref().and_then(|it| it.records.restart());
         restart.is_some_and(|it| !it.missing().is_empty() && it.lacks_only_access())
@@ -152,7 +150,7 @@ impl FenceControl {
 
     /// Lets the unit's `ExecStop=` reach a verified database. An unverified one must take no write,
     /// because its rollback would then need consent.
-    pub async fn admit_stop_command(&self) {
+    pub(crate) async fn admit_stop_command(&self) {
         if self.shuts_clients_out()
             && let Some(group) = self.site.process.stop_command_group().await
             && State::load(&self.site.helper)
@@ -166,7 +164,7 @@ impl FenceControl {
     }
 
     /// Waits for the fence that follows `admit_stop_command`. Until then, there is none.
-    pub async fn end_admission(&self) {
+    pub(crate) async fn end_admission(&self) {
         if matches!(self.site.control().terms(), Terms::Except(_))
             && let Err(why) = self.change_terms(Terms::Everyone).await
         {
@@ -176,7 +174,7 @@ impl FenceControl {
 
     /// Fails the connections of a command that runs before the database does, as a closed port would.
     /// That command and the listener would otherwise wait for each other.
-    pub async fn unblock_commands(&self) -> Result<(), DataError> {
+    pub(crate) async fn unblock_commands(&self) -> Result<(), DataError> {
         let control = self.site.control();
         if !control.is_running() {
             return Ok(());
@@ -191,7 +189,7 @@ impl FenceControl {
         let mut sockets = open
             .await
             .map_err(|why| DataError::failed(format!("cannot list the sockets: {why}")))?;
-        sockets.retain(|it| Some(it.remote().port()) == port && is_local(it.remote().ip()));
+        sockets.retain(|it| Some(it.remote().port()) == port && is_local_address(it.remote().ip()));
         if sockets.is_empty() {
             return Ok(());
         }
@@ -224,7 +222,7 @@ impl FenceControl {
     }
 
     /// Removes the rules for a start of `binary` on its own files.
-    pub async fn step_aside(&self, binary: Digest) -> Result<(), DataError> {
+    pub(crate) async fn step_aside(&self, binary: Digest) -> Result<(), DataError> {
         let state = self.state_file.lock().await?;
         let is_ready = state.records.can_start_on_own_files(binary);
         let coverage = state.restart_coverage.as_ref();
@@ -243,7 +241,7 @@ impl FenceControl {
     }
 
     /// Stores the peers' writes again after `step_aside`.
-    pub async fn step_back(&self, has_started: bool) -> Result<(), DataError> {
+    pub(crate) async fn step_back(&self, has_started: bool) -> Result<(), DataError> {
         if self.site.control().terms() != Terms::Nobody {
             return Ok(());
         }

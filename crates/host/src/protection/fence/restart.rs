@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_host_os::BootClock;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::error::DataError;
@@ -39,7 +39,7 @@ fn elapsed_ms((boot, since_ms): (Digest, u64)) -> Option<u64> {
 impl FenceControl {
     /// Starts the listener for a restart that is about to begin, so that the node is out of rotation
     /// for less time. Returns whether clients will wait.
-    pub async fn prepare_listener(&self) -> Result<bool, DataError> {
+    pub(crate) async fn prepare_listener(&self) -> Result<bool, DataError> {
         let mut state = self.state_file.lock().await?;
         if !self.site.adapter.can_refuse_clients() || state.records.is_uncountable() {
             return Ok(false);
@@ -106,7 +106,7 @@ impl FenceControl {
     ///
     /// A failure does not prevent the stop, because the binary is already swapped and a rollback
     /// would need a stop too. The outage is then reported as a possible loss.
-    pub async fn before_stop(&self) {
+    pub(crate) async fn before_stop(&self) {
         let prepare = async {
             let mut state = self.state_file.lock().await?;
             if state.restart_coverage.is_some() {

@@ -4,11 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::adapter::aegis::Aegis;
-use aegis_updates_host_database::adapter::aegis::shield::Shield;
-use aegis_updates_host_database::adapter::aegis::vault::{Secrets, TRANSIT_KEYS, VAULT_MODEL};
-use aegis_updates_host_os::storage::files::{self, run_blocking};
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_database::aegis::{Aegis, Secrets, Shield, TRANSIT_KEYS, VAULT_MODEL};
+use aegis_updates_host_os::{files, json_file, run_blocking};
 use aegis_updates_model::data::carry::{Carry, Export, ExportMode, Exported};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Amount, Loss};
@@ -73,14 +70,14 @@ pub(super) async fn read<T: DeserializeOwned + Send + 'static>(
 }
 
 impl Carried {
-    pub async fn read(helper: &Helper) -> Result<Self, DataError> {
+    pub(crate) async fn read(helper: &Helper) -> Result<Self, DataError> {
         Ok(read(&helper.directory.join(FILE))
             .await?
             .unwrap_or_default())
     }
 
     /// Deletes the file if there is nothing to carry.
-    pub async fn write(self, helper: &Helper) -> Result<(), DataError> {
+    pub(crate) async fn write(self, helper: &Helper) -> Result<(), DataError> {
         if self.summary().is_empty() {
             return remove(paths(helper)).await;
         }
@@ -96,7 +93,7 @@ impl Carried {
     }
 
     /// Returns the export that follows this one, given the result of `read_vault`.
-    pub async fn renew(
+    pub(crate) async fn renew(
         mut self,
         aegis: &Aegis,
         (secrets, left): (Secrets, Vec<Loss>),

@@ -16,21 +16,18 @@
 
 mod carried;
 mod monitor;
-pub mod names;
-pub mod stop_export;
-pub mod stop_unit;
+pub(crate) mod names;
+pub(crate) mod stop_export;
+pub(crate) mod stop_unit;
 pub(crate) mod volatile;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-use aegis_updates_host_database::adapter::aegis::import_progress::ImportProgress;
-use aegis_updates_host_database::adapter::aegis::vault;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::storage::files::{self, run_blocking};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_database::aegis;
+use aegis_updates_host_database::aegis::ImportProgress;
+use aegis_updates_host_os::{MutexExt as _, ProcessIdentity, files, run_blocking, unix_ms};
 use aegis_updates_model::data::carry::{
     AWAITS_UNSEALING, Export, ExportMode, Exported, MemoryState, Run,
 };
@@ -188,7 +185,7 @@ impl Secrets {
     }
 
     /// Describes the exported secrets that the database lacks.
-    pub fn import_problem(&self) -> Option<String> {
+    pub(crate) fn import_problem(&self) -> Option<String> {
         match self.import_refusal() {
             Some(why) if why == DataError::sealed() => Some(AWAITS_UNSEALING.to_owned()),
             Some(why) => Some(format!(
@@ -199,7 +196,7 @@ impl Secrets {
     }
 
     /// Describes an import that clients do not wait for, because no plan has restarted the database.
-    pub fn describe_due_import(&self) -> Option<String> {
+    pub(crate) fn describe_due_import(&self) -> Option<String> {
         let state = self.state_file.published()?;
         let carry = state.records.carry_between_restarts()?;
         let is_due = carry.is_import_due() && carry.export().secrets > 0;
@@ -210,7 +207,7 @@ impl Secrets {
         })
     }
 
-    pub fn awaits_unsealing(&self) -> bool {
+    pub(crate) fn awaits_unsealing(&self) -> bool {
         self.import_refusal() == Some(DataError::sealed())
     }
 
@@ -265,7 +262,7 @@ pub async fn unimported_export(helper: &Helper) -> Option<PathBuf> {
 }
 
 fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
-    vault::written_unix_ms(inspector(data_dir)?)
+    aegis::written_unix_ms(inspector(data_dir)?)
 }
 
 /// Describes the vault of a database with this data directory. Fails if the daemon's sandbox hides it.
@@ -273,8 +270,8 @@ pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryS
     let inspect = inspector(data_dir)?;
     Ok(MemoryState {
         run,
-        written_unix_ms: vault::written_unix_ms(&inspect)?,
-        emptied_unix_ms: vault::emptied_unix_ms(&inspect)?.filter(is_witnessed),
+        written_unix_ms: aegis::written_unix_ms(&inspect)?,
+        emptied_unix_ms: aegis::emptied_unix_ms(&inspect)?.filter(is_witnessed),
     })
 }
 

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::vault::VAULT_MODEL;
-use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_database::aegis::VAULT_MODEL;
+use aegis_updates_host_os::ProcessIdentity;
 use aegis_updates_model::data::carry::Carry;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
@@ -42,7 +42,7 @@ struct HolderWatch {
 }
 
 impl<'a> SecretsMonitor<'a> {
-    pub fn new(protector: &'a Protector) -> Self {
+    pub(crate) fn new(protector: &'a Protector) -> Self {
         Self {
             protector,
             is_export_from_stop: false,
@@ -51,7 +51,7 @@ impl<'a> SecretsMonitor<'a> {
     }
 
     /// Runs one pass. Returns what a restart outside a plan has lost, until `confirm_reported`.
-    pub async fn run_pass(&mut self) -> Result<Vec<LostData>, DataError> {
+    pub(crate) async fn run_pass(&mut self) -> Result<Vec<LostData>, DataError> {
         let site = &self.protector.site;
         let state = self.protector.state_file.published();
         let Some(state) = state.filter(|_| site.adapter.as_aegis().is_ok()) else {
@@ -83,7 +83,7 @@ impl<'a> SecretsMonitor<'a> {
     }
 
     /// Forgets the losses that have reached the ledger.
-    pub async fn confirm_reported(&self) -> Result<(), DataError> {
+    pub(crate) async fn confirm_reported(&self) -> Result<(), DataError> {
         procedure::confirm_crash_reported(&mut Session::begin(self.protector).await?).await
     }
 

@@ -4,8 +4,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::{json_file, run_blocking};
 use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
 
@@ -81,7 +80,7 @@ pub(in crate::protection) async fn record_lost(site: &Site) {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_os::storage::released_files::assert_kept;
+    use aegis_updates_host_os::testing::assert_kept;
 
     use super::*;
 

@@ -8,10 +8,9 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_managers::service::owning_units::OwningUnits;
-use aegis_updates_host_managers::service::systemd::{SECRETS_UNIT_PREFIX, systemctl};
-use aegis_updates_host_managers::{Error, run_manager};
-use aegis_updates_host_os::process::identity::ProcessIdentity;
+use aegis_updates_host_managers::systemd::{SECRETS_UNIT_PREFIX, systemctl};
+use aegis_updates_host_managers::{ManagerError, OwningUnits, run_manager};
+use aegis_updates_host_os::ProcessIdentity;
 use aegis_updates_model::base::digest::Digest;
 use tokio::process::Command;
 use tokio::sync::Mutex;
@@ -51,7 +50,7 @@ pub fn exists(node: &str) -> bool {
 }
 
 /// This exports nothing, because the database is not stopping.
-pub async fn remove(node: &str) -> Result<(), Error> {
+pub async fn remove(node: &str) -> Result<(), ManagerError> {
     if !exists(node) {
         return Ok(());
     }
@@ -98,7 +97,10 @@ impl StopUnit {
         })
     }
 
-    async fn create(&self, owners: Result<OwningUnits, Error>) -> Result<Arming, Error> {
+    async fn create(
+        &self,
+        owners: Result<OwningUnits, ManagerError>,
+    ) -> Result<Arming, ManagerError> {
         let owners = owners?;
         let units = owners.names().join(" ");
         let settings =

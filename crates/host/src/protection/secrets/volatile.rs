@@ -4,10 +4,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::Adapter;
-use aegis_updates_host_database::adapter::aegis::count::{Context, KnownItems, Server};
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_database::Adapter;
+use aegis_updates_host_database::aegis::{Context, KnownItems, Server};
+use aegis_updates_host_os::{Launch, unix_ms};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Reading;
 use tokio::time::Instant;
@@ -65,7 +64,7 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
 
 impl VolatileWatch {
     /// Stores the models in which the holder of `state` has records, if they may have changed.
-    pub async fn update(
+    pub(crate) async fn update(
         &mut self,
         site: &Site,
         state_file: &StateFile,

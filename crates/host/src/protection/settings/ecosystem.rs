@@ -1,14 +1,10 @@
 //! Keeps the evaluation of an ecosystem file with which later ones are compared.
 
 use aegis_updates_host_managers::Declared;
-use aegis_updates_host_managers::service::pm2::ecosystem::{
-    BASELINE_FILE, Evaluation, EvaluationError,
+use aegis_updates_host_managers::pm2::{
+    BASELINE_FILE, Comparison, Evaluation, EvaluationError, Recreation, StoredApp,
 };
-use aegis_updates_host_managers::service::pm2::edits::Comparison;
-use aegis_updates_host_managers::service::pm2::{Recreation, StoredApp};
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::storage::json_file;
+use aegis_updates_host_os::{Launch, json_file, run_blocking};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::settings::{Edit, FileEdit};
 
@@ -90,7 +86,7 @@ pub(super) async fn set_baseline(
 impl StartSettings {
     /// Records the first evaluation if there is none, so that the operator's next edit is found.
     /// Returns `None` if the database or its manager is not running yet.
-    pub async fn record_first_evaluation(&self) -> Option<()> {
+    pub(crate) async fn record_first_evaluation(&self) -> Option<()> {
         if self.site.helper.directory.join(BASELINE_FILE).exists() {
             return Some(());
         }
@@ -111,7 +107,7 @@ impl StartSettings {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_managers::service::pm2::ecosystem::EcosystemFile;
+    use aegis_updates_host_managers::pm2::EcosystemFile;
     use serde_json::{from_value, json};
 
     use super::*;

@@ -4,10 +4,9 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_managers::service::pm2::Recreation;
-use aegis_updates_host_managers::{self as managers, Hidden};
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_managers::pm2::Recreation;
+use aegis_updates_host_managers::{Hidden, ManagerError};
+use aegis_updates_host_os::{files, shell_quote};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::host_machine::{Failure, FailureKind};
 
@@ -85,7 +84,7 @@ pub(crate) enum Refusal {
     #[error(transparent)]
     NotEvaluated(Note),
     #[error("cannot read the settings of the next start: {0}")]
-    Manager(#[from] managers::Error),
+    Manager(#[from] ManagerError),
     #[error("cannot save the new settings: {0}")]
     NotSaved(DataError),
     #[error("cannot check the settings of the next start: {0}")]
@@ -102,7 +101,7 @@ impl Note {
         }
     }
 
-    pub fn for_preview(&self) -> String {
+    pub(crate) fn for_preview(&self) -> String {
         match self.by_hand() {
             Some(steps) => format!(
                 "{self}. To apply the file by hand, run `aegis-updates node drain NODE --reason settings`, \
@@ -114,19 +113,19 @@ impl Note {
     }
 
     /// Omits the commands. A finding has a length limit, and half of them would stop the database.
-    pub fn for_finding(&self) -> String {
+    pub(crate) fn for_finding(&self) -> String {
         if self.by_hand().is_none() {
             return self.to_string();
         }
         format!("{self}. The preview and docs/reference/settings.md have the manual steps")
     }
 
-    pub const fn is_hidden(&self) -> bool {
+    pub(crate) const fn is_hidden(&self) -> bool {
         matches!(self, Self::Hidden(_))
     }
 
     /// Whether this describes no edit, and so matters only if the plan's purpose is to apply one.
-    pub const fn concerns_only_restarts(&self) -> bool {
+    pub(crate) const fn concerns_only_restarts(&self) -> bool {
         matches!(self, Self::NoFile(_) | Self::Differs(..))
     }
 }

@@ -3,12 +3,10 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::adapter::aegis::command_line::{CommandLine, DEFAULT_PORT};
-use aegis_updates_host_managers::service::pm2::ecosystem::Evaluation;
-use aegis_updates_host_managers::service::pm2::{App, StoredApp};
-use aegis_updates_host_managers::{Declared, Error, Hidden, ProcessManager, UnitStart};
-use aegis_updates_host_os::installation::install::resolve;
-use aegis_updates_host_os::process::launch::Launch;
+use aegis_updates_host_database::aegis::{CommandLine, DEFAULT_PORT};
+use aegis_updates_host_managers::pm2::{App, Evaluation, StoredApp};
+use aegis_updates_host_managers::{Declared, Hidden, ManagerError, ProcessManager, UnitStart};
+use aegis_updates_host_os::{Launch, resolve_install_path};
 use aegis_updates_model::settings::{Edit, LaunchSettings, mask_values};
 use serde::{Deserialize, Serialize};
 
@@ -80,11 +78,11 @@ impl NextStart {
     }
 
     /// Asks an external process manager.
-    pub async fn declared(
+    pub(crate) async fn declared(
         manager: &dyn ProcessManager,
         helper: &Helper,
         running: &Launch,
-    ) -> Result<(Self, Vec<Note>), Error> {
+    ) -> Result<(Self, Vec<Note>), ManagerError> {
         Ok(match manager.declared(running).await? {
             Declared::Nothing => (Self::new(Source::Unknown, running, running.clone()), vec![]),
             Declared::Unit(start) => Self::of_unit(*start, helper, running).await,
@@ -93,7 +91,7 @@ impl NextStart {
     }
 
     /// Whether the edit needs `--allow-drift`, although the process manager reports no drift.
-    pub fn is_drift(&self) -> bool {
+    pub(crate) fn is_drift(&self) -> bool {
         !self.edit.is_empty()
             && (self.is_unprobed || matches!(self.source, Source::Ecosystem { .. }))
     }
@@ -147,7 +145,7 @@ impl NextStart {
     }
 
     /// Refuses a change that would take the database away from its clients or its data.
-    pub async fn check(
+    pub(crate) async fn check(
         &self,
         running: &Launch,
         is_aegis: bool,
@@ -189,5 +187,5 @@ impl NextStart {
 }
 
 pub(super) fn is_same_directory(one: &Path, other: &Path) -> bool {
-    one == other || resolve(one) == resolve(other)
+    one == other || resolve_install_path(one) == resolve_install_path(other)
 }

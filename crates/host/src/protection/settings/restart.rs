@@ -14,7 +14,7 @@ use crate::helper::Job;
 
 impl StartSettings {
     /// Chooses the settings with which `binary` starts. Runs before each stop and each start.
-    pub async fn select(
+    pub(crate) async fn select(
         &self,
         work: Option<&Work>,
         binary: Digest,
@@ -70,7 +70,7 @@ impl StartSettings {
     }
 
     /// Records that the database is healthy outside a restart. The next call repeats a failure.
-    pub async fn settle(&self) {
+    pub(crate) async fn settle(&self) {
         let settled = |it: &Staged| it.phase.when_healthy(self.site.control().fence().as_ref());
         let is_due = |it: &Staged| {
             !matches!(it.phase, EditPhase::Staged | EditPhase::Kept) && settled(it) != it.phase
@@ -88,7 +88,7 @@ impl StartSettings {
     }
 
     /// Returns `ManagerStatus::changed_settings`.
-    pub fn changed_settings(&self, work: &Work) -> Option<String> {
+    pub(crate) fn changed_settings(&self, work: &Work) -> Option<String> {
         let state = self.state_file.published()?;
         let staged = state
             .settings
@@ -103,7 +103,7 @@ impl StartSettings {
     }
 
     /// Removes the values of the newest edit from a text that may quote the database's log.
-    pub fn redact(&self, text: &str) -> String {
+    pub(crate) fn redact(&self, text: &str) -> String {
         let state = self.state_file.published();
         let staged = state.as_ref().and_then(|it| it.settings.as_ref());
         staged.map_or_else(|| text.to_owned(), |it| it.next.edit.redact(text))

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_host_managers::{Declared, Hidden};
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::{Launch, run_blocking};
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
 
@@ -167,7 +166,7 @@ impl StartSettings {
 
     /// Stores the settings of the running process, and returns the environment of the next start, or else
     /// the best known one.
-    pub async fn discover_environment(&self) -> BTreeMap<String, String> {
+    pub(crate) async fn discover_environment(&self) -> BTreeMap<String, String> {
         let running = async {
             let mut state = self.state_file.lock().await.ok()?;
             let _ = state.observe_process().await;

@@ -1,8 +1,7 @@
 //! Chooses the settings of each binary in a trial, and runs the trials that only an edit needs.
 
-use aegis_updates_host_database::adapter::aegis::command_line::with_data_dir;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_database::aegis::with_data_dir;
+use aegis_updates_host_os::{Launch, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::layout::Storage;

@@ -12,11 +12,8 @@
 //!
 //! Each pass of `watch_replication` saves whatever is still unsaved.
 
-use aegis_updates_host_os::process::tcp::{self, StateFlags};
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::boot_clock;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::tcp::StateFlags;
+use aegis_updates_host_os::{MutexExt as _, run_blocking, since_boot_ms, tcp, unix_ms};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_node::data::outage::Outage;
@@ -32,13 +29,14 @@ const NOTES_MAX: usize = 16;
 
 impl Standby {
     /// Keeps, for the next sample, how long the database has left a probe unanswered.
-    pub fn note_probe(&self, probe: &HealthProbe) {
+    pub(crate) fn note_probe(&self, probe: &HealthProbe) {
         let unanswered_ms = (!probe.has_response).then_some(probe.waited_ms);
         *self.unanswered_ms.locked() = unanswered_ms;
     }
 
     /// Notes that this daemon did not run for a while during a plan. A listener reports its own pause.
-    pub async fn note_pause(&self) -> Result<(), DataError> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) async fn note_pause(&self) -> Result<(), DataError> {
         let is_listening = self.site.control().is_running();
         let mut record = self.lock_record().await?;
         if record.listener_with_peers().is_some() && !is_listening {
@@ -48,7 +46,7 @@ impl Standby {
     }
 
     /// Notes that the release rejects statements, which a peer does not send again later.
-    pub async fn note_failing_statements(&self) -> Result<(), DataError> {
+    pub(crate) async fn note_failing_statements(&self) -> Result<(), DataError> {
         let mut record = self.lock_record().await?;
         if record.listener_with_peers().is_some() {
             record
@@ -59,7 +57,11 @@ impl Standby {
     }
 
     /// Forgets the losses that have reached the ledger.
-    pub async fn confirm_losses_reported(&self, losses: &[LostData]) -> Result<(), DataError> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) async fn confirm_losses_reported(
+        &self,
+        losses: &[LostData],
+    ) -> Result<(), DataError> {
         let mut record = self.lock_record().await?;
         record.unreported.retain(|loss| !losses.contains(loss));
         record.outage = None;
@@ -75,7 +77,7 @@ impl RecordGuard<'_> {
     }
 
     /// Takes a sample of a node that peers replicate to.
-    pub async fn observe(&mut self) {
+    pub(crate) async fn observe(&mut self) {
         let Some(listener) = self.listener_with_peers() else {
             return;
         };
@@ -87,7 +89,7 @@ impl RecordGuard<'_> {
             .filter(|it| it.is_at(listener.bind, listener.database.port()));
         let control = self.site.control();
         let sample = Sample {
-            at_ms: boot_clock::now_ms(),
+            at_ms: since_boot_ms(),
             receivers: Receivers {
                 database: sockets.map(tcp::Socket::inode).min(),
                 listener: control.listener_id(),
@@ -127,7 +129,7 @@ impl RecordGuard<'_> {
     }
 
     /// Records each note and its loss. A loss without a count is recorded only once.
-    pub fn note(&mut self, notes: impl IntoIterator<Item = Note>) {
+    pub(crate) fn note(&mut self, notes: impl IntoIterator<Item = Note>) {
         for note in notes {
             tracing::info!("{note}");
             let mut findings = self.findings();
@@ -145,7 +147,7 @@ impl RecordGuard<'_> {
 
     /// Moves the report of a finished replay into the record. If the report cannot be cleared yet, the
     /// next call adds only what is new.
-    pub async fn collect_report(&mut self) -> Result<(), DataError> {
+    pub(crate) async fn collect_report(&mut self) -> Result<(), DataError> {
         let control = self.site.control();
         let report = control.report()?;
         let collected = std::mem::replace(&mut self.cache.collected, report.clone());

@@ -34,14 +34,14 @@ mod reboots;
 mod record;
 #[cfg(test)]
 mod released_files;
-pub mod sources;
+pub(crate) mod sources;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
@@ -244,7 +244,8 @@ impl Standby {
 
     /// Starts, keeps or ends the watch, and returns the losses to report now. Called at least once a
     /// second.
-    pub async fn watch_replication(&self) -> Result<Vec<LostData>, DataError> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) async fn watch_replication(&self) -> Result<Vec<LostData>, DataError> {
         let plan = self.site.link.active_plan();
         if let Some(plan) = plan
             && let Err(why) = self.join_plan(plan.id).await
@@ -274,7 +275,7 @@ impl Standby {
     }
 
     /// Returns once this host's replica has no active plan for the node.
-    pub async fn plan_end(&self) {
+    pub(crate) async fn plan_end(&self) {
         let mut changes = self.site.link.changes();
         while self.site.link.active_plan().is_some() {
             if changes.changed().await.is_err() {

@@ -1,11 +1,7 @@
 //! Withdraws the possible loss of an outage in which every peer was down too.
 //! `data::outage` in the `node` crate decides.
 
-use aegis_updates_host_os::process::identity::ProcessIdentity;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::address::is_local;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::{ProcessIdentity, is_local_address, proc, run_blocking, unix_ms};
 use aegis_updates_node::data::outage::SharedReboot;
 use aegis_updates_node::data::replication::Note;
 
@@ -75,7 +71,7 @@ impl RecordGuard<'_> {
         let (sampled_unix_ms, booted_unix_ms) = self.last_reboot()?;
         let listener = &self.coverage.as_ref()?.listener;
         let peers = self.site.link.peers();
-        if peers.is_empty() || !listener.peers.iter().copied().all(is_local) {
+        if peers.is_empty() || !listener.peers.iter().copied().all(is_local_address) {
             return None;
         }
         let started = server_started_unix_ms(listener.database.port()).await?;

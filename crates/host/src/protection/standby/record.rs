@@ -11,9 +11,7 @@
 
 use std::ops::{Deref, DerefMut};
 
-use aegis_updates_host_os::storage::files::{self, run_blocking};
-use aegis_updates_host_os::storage::json_file;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MutexExt as _, files, json_file, run_blocking};
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
@@ -33,7 +31,7 @@ const FILE: &str = "standby.json";
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Record {
+pub(crate) struct Record {
     /// Set while the node is watched.
     #[serde(rename = "watched")]
     pub(super) coverage: Option<Coverage>,
@@ -73,12 +71,12 @@ pub(in crate::protection) async fn stored_losses(helper: &Helper) -> Vec<LostDat
 }
 
 impl Record {
-    pub fn findings(&self) -> Vec<NodeFinding> {
+    pub(crate) fn findings(&self) -> Vec<NodeFinding> {
         NodeFinding::join(&self.notes, &self.note_kinds)
     }
 
     /// Replaces the findings, and returns the previous ones.
-    pub fn replace_findings(&mut self, findings: Vec<NodeFinding>) -> Vec<NodeFinding> {
+    pub(crate) fn replace_findings(&mut self, findings: Vec<NodeFinding>) -> Vec<NodeFinding> {
         let previous = self.findings();
         (self.notes, self.note_kinds) = NodeFinding::split(findings);
         previous
@@ -87,7 +85,7 @@ impl Record {
 
 /// The record in memory, which stays usable on a full disk.
 #[derive(Default)]
-pub struct Cache {
+pub(crate) struct Cache {
     record: Record,
     /// The file's content. `None` until it has been read.
     stored: Option<serde_json::Value>,
@@ -108,7 +106,7 @@ pub struct Cache {
 }
 
 /// Exclusive access to the record. Dropping it publishes the unreported losses, but does not save.
-pub struct RecordGuard<'a> {
+pub(crate) struct RecordGuard<'a> {
     pub(super) standby: &'a Standby,
     pub(super) site: &'a Site,
     pub(super) cache: MutexGuard<'a, Cache>,
@@ -177,7 +175,7 @@ impl RecordGuard<'_> {
     }
 
     /// Writes the record if it has changed. An empty record has no file.
-    pub async fn save(&mut self) -> Result<(), DataError> {
+    pub(crate) async fn save(&mut self) -> Result<(), DataError> {
         let content = Some(serde_json::json!(self.cache.record));
         if content != self.cache.stored {
             let path = self.site.helper.directory.join(FILE);

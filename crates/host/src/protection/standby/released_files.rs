@@ -1,6 +1,6 @@
 //! Loads the data checks' files of a released build. Only this module sees all three types.
 
-use aegis_updates_host_os::storage::released_files::assert_kept;
+use aegis_updates_host_os::testing::assert_kept;
 
 use super::record::Record;
 use crate::protection::secrets::Carried;

@@ -9,10 +9,8 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::tcp::{self, StateFlags};
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::address::{is_local, route_source};
+use aegis_updates_host_os::tcp::StateFlags;
+use aegis_updates_host_os::{Launch, is_local_address, route_source, run_blocking, tcp};
 use aegis_updates_model::base::ids::PlanId;
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -149,7 +147,7 @@ pub(super) async fn measure(
     for name in names {
         let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();
         for &address in &addresses {
-            if is_local(address) {
+            if is_local_address(address) {
                 let own = SocketAddr::new(address, settings.database.port());
                 sources.addresses.extend(route_source(settings.database));
                 sources.addresses.extend(route_source(own));

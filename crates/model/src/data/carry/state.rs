@@ -126,7 +126,8 @@ impl Carry {
         }
     }
 
-    pub const fn is_followed(&self) -> bool {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) const fn is_followed(&self) -> bool {
         !matches!(self, Self::Unfollowed(_))
     }
 

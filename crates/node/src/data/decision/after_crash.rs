@@ -6,7 +6,7 @@
 use aegis_updates_model::data::{CopyId, Finding, LossCause, LostData, Reading, models_of};
 
 /// Compares `actual` with what the database `held` before the exit. `copy` has its earlier files.
-pub fn judge(held: &Reading, actual: &Reading, copy: Option<&CopyId>) -> Vec<Finding> {
+pub(crate) fn judge(held: &Reading, actual: &Reading, copy: Option<&CopyId>) -> Vec<Finding> {
     let unreadable = models_of(&held.unread_by(actual));
     let judge_model = |model: &String| {
         // A model that the binary does not serve is unknown, and not empty.

@@ -20,7 +20,7 @@ pub(super) struct Conversions {
 }
 
 impl Conversions {
-    pub fn of(facts: &Facts, unreadable: &[Loss]) -> Result<Self, Stop> {
+    pub(crate) fn of(facts: &Facts, unreadable: &[Loss]) -> Result<Self, Stop> {
         let mut conversions = Self::default();
         for model in models_of(unreadable) {
             match convert(facts, &model)? {
@@ -39,7 +39,7 @@ impl Conversions {
 
     /// Returns the losses that no conversion prevents. The export comes from the live process, so
     /// it has the unsaved records too.
-    pub fn remaining(&self, mut losses: Vec<Loss>) -> Vec<Loss> {
+    pub(crate) fn remaining(&self, mut losses: Vec<Loss>) -> Vec<Loss> {
         losses.retain(|loss| !self.proven.contains_key(&loss.model));
         losses
     }

@@ -11,7 +11,7 @@ const BINARIES_KEPT: usize = 2;
 
 /// The binaries that a verified node can still return to.
 #[derive(Debug, Clone, Copy)]
-pub struct Reachable {
+pub(crate) struct Reachable {
     pub running: Digest,
     pub rollback_target: Option<Digest>,
     /// The running binary came from an irreversible update, so there are none.
@@ -25,7 +25,11 @@ pub struct Reachable {
 /// - The newest `Replaced` copy, with which an operator can undo the last restore.
 /// - For the rollback target and the two latest binaries other than the running one, the newest
 ///   `--back-up-data` copy and the newest other copy. An irreversible update leaves none of these.
-pub fn unusable(copies: &[CopyInfo], reachable: Reachable, retained: &Retained) -> Vec<CopyId> {
+pub(crate) fn unusable(
+    copies: &[CopyInfo],
+    reachable: Reachable,
+    retained: &Retained,
+) -> Vec<CopyId> {
     let mut copies: Vec<&CopyInfo> = copies.iter().collect();
     copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
     let newest_replaced = copies.iter().find(|copy| copy.kind == CopyKind::Replaced);

@@ -60,7 +60,7 @@ pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreCho
 }
 
 /// Returns the permission to start, a fact that is still needed, or the reason to refuse.
-pub fn decide(facts: &Facts) -> Result<Start, Stop> {
+pub(crate) fn decide(facts: &Facts) -> Result<Start, Stop> {
     match propose(facts).and_then(|proposal| add_common_losses(facts, proposal)) {
         // This refusal would advise skipping the check that has just seen a loss.
         Err(Stop::Objection(Objection::NotRehearsed(why))) if facts.has_seen_shortfall() => {

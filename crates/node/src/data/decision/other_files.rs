@@ -21,7 +21,7 @@ static NO_FILES: OtherFiles = OtherFiles::new();
 
 /// Returns what `start` would lose of these files. Adds to it the restores that the losses entail, and
 /// the entries found safe.
-pub fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     if facts.layout.storage != Storage::Directory || start.restores_backup {
         return Ok(Vec::new());
     }
@@ -44,7 +44,10 @@ pub fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
 }
 
 /// Returns a trial that has already run and cleanly stopped these binaries.
-pub fn finished_trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Option<&'a TrialOutcome> {
+pub(crate) fn finished_trial<'a>(
+    facts: &'a Facts,
+    binaries: &[Digest],
+) -> Option<&'a TrialOutcome> {
     facts.answers.trials.iter().find_map(|(trial, outcome)| {
         let is_same = trial.files == facts.files() && trial.binaries.starts_with(binaries);
         let outcome = outcome.as_ref().ok()?;

@@ -7,13 +7,13 @@ use aegis_updates_model::plans::data_policy::DataPolicy;
 
 use crate::data::evidence::Facts;
 
-pub struct Proposal {
+pub(crate) struct Proposal {
     pub losses: Vec<Loss>,
     pub start: Start,
 }
 
 /// Returns the consent to lose `models` in addition to what the policy accepts.
-pub fn consent(policy: &DataPolicy, mut models: BTreeSet<String>) -> Consent {
+pub(crate) fn consent(policy: &DataPolicy, mut models: BTreeSet<String>) -> Consent {
     models.extend(policy.accept_loss.iter().cloned());
     Consent {
         models,
@@ -22,19 +22,19 @@ pub fn consent(policy: &DataPolicy, mut models: BTreeSet<String>) -> Consent {
 }
 
 /// Proposes a start on the files as they are.
-pub fn keep_files(losses: Vec<Loss>) -> Proposal {
+pub(crate) fn keep_files(losses: Vec<Loss>) -> Proposal {
     let start = Start::default();
     Proposal { losses, start }
 }
 
 /// Returns the loss of an unknown number of changes in each model.
-pub fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
+pub(crate) fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     let (now, copy, unread) = (None, None, Vec::new());
     Loss::of_each(models, &Amount::Changes { now, copy, unread })
 }
 
 /// Returns the models in memory that a restart keeps. `target` is what the target read in its trial.
-pub fn survivors(facts: &Facts, target: &Reading) -> BTreeSet<String> {
+pub(crate) fn survivors(facts: &Facts, target: &Reading) -> BTreeSet<String> {
     let live = facts.counted();
     let mut models = facts.layout.in_memory.clone();
     models.retain(|it| stays_sealed(it, live, target) || keeps_every_item(it, live, target));

@@ -12,7 +12,7 @@ use super::situation::Situation;
 
 /// Everything that is known before a binary starts.
 #[derive(Debug, Clone)]
-pub struct Facts {
+pub(crate) struct Facts {
     pub task: DataTask,
     pub layout: Layout,
     pub situation: Situation,
@@ -31,7 +31,7 @@ pub struct Facts {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stage {
+pub(crate) enum Stage {
     /// The node serves, so clients keep changing the files.
     Rehearsal,
     /// The node is out of rotation. The fields are `None` unless this target was rehearsed.
@@ -45,7 +45,7 @@ pub enum Stage {
 
 /// What the process that wrote the files holds now. A failed count is never an empty reading.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Live {
+pub(crate) enum Live {
     Counted(Reading),
     /// `in_use` lists the models in memory that the files show to be in use.
     Uncounted {
@@ -56,7 +56,7 @@ pub enum Live {
 }
 
 #[derive(Debug, Clone, Default)]
-pub struct Answers {
+pub(crate) struct Answers {
     pub trials: BTreeMap<Trial, Result<TrialOutcome, DataError>>,
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
     pub other_files: BTreeMap<Files, OtherFiles>,
@@ -125,7 +125,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::data::evidence::questions::{Question, Stop};
 
-    pub fn stopped_node(writer: Digest) -> Facts {
+    pub(crate) fn stopped_node(writer: Digest) -> Facts {
         Facts {
             task: DataTask::recovery(writer),
             layout: Layout {

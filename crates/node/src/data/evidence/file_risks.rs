@@ -35,7 +35,7 @@ use aegis_updates_model::data::{
 ///
 /// While it runs, a log is therefore known only by its name, and `target_reads_less` is false.
 /// `Step::check_after_stop` applies the rule again in the second mode.
-pub struct Rollback<'a> {
+pub(crate) struct Rollback<'a> {
     /// The files after the current binary has exited.
     pub now: &'a OtherFiles,
     /// The files in the target's own copy, or in the one that is restored.
@@ -57,7 +57,7 @@ pub struct Rollback<'a> {
 /// Why a file needs consent. A restore replaces a whole entry, so it also reverts the `Hidden` and
 /// safe files in the entry of a restored one. The replaced files are saved first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Risk {
+pub(crate) enum Risk {
     /// The target ignores the file. It stays in place for the next update.
     Hidden,
     /// The target cannot use the file as it is, and it returns to the state of the copy. A log that
@@ -108,7 +108,7 @@ impl Usage {
 
 /// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
 /// A file is exempt if it `has_wal_name` or `is_text_log`.
-pub fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
+pub(crate) fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
     // A release may apply a log and then empty it. The models' counts show whether it did.
     let mut paths = emptied(before, after);
     paths.retain(|path| !has_wal_name(path) && !is_text_log(path));
@@ -116,7 +116,7 @@ pub fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
 }
 
 /// Returns the entries that have content.
-pub fn filled_entries(files: &OtherFiles) -> BTreeSet<String> {
+pub(crate) fn filled_entries(files: &OtherFiles) -> BTreeSet<String> {
     filled(files)
         .map(|(path, _)| entry_of(path).to_owned())
         .collect()
@@ -135,7 +135,7 @@ impl Rollback<'_> {
     ///
     /// No later check finds them, unless they lower a count in `verify`. The copy that `save` makes
     /// before the start holds them until it is deleted.
-    pub fn suspects(&self) -> BTreeSet<&str> {
+    pub(crate) fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
         // The target reads a file that every version has, and no version reads another user's.
         paths.retain(|path| !self.now[*path].is_common);
@@ -148,7 +148,7 @@ impl Rollback<'_> {
     }
 
     /// Returns the files that need consent.
-    pub fn risks(&self) -> BTreeMap<String, Risk> {
+    pub(crate) fn risks(&self) -> BTreeMap<String, Risk> {
         let comparison = Comparison::of(self);
         let mut risks = BTreeMap::new();
         for path in self.suspects() {
@@ -170,7 +170,7 @@ impl Rollback<'_> {
 
     /// Whether restoring `paths` brings back a log with records. The next start replays those over
     /// every model, and so overwrites newer values in the models that were not restored.
-    pub fn revives_log(&self, paths: &[String]) -> bool {
+    pub(crate) fn revives_log(&self, paths: &[String]) -> bool {
         let comparison = Comparison::of(self);
         let is_restored = |path: &str| paths.iter().any(|it| entry_of(it) == entry_of(path));
         filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
@@ -190,7 +190,7 @@ impl Rollback<'_> {
     ///   returned, but a log that keeps a header, or shares its entry with other content, is missed.
     ///
     /// If either is wrong, only the counts in `verify` and the copy from `save` remain, as for `suspects`.
-    pub fn safe_entries(&self) -> BTreeSet<String> {
+    pub(crate) fn safe_entries(&self) -> BTreeSet<String> {
         let comparison = Comparison::of(self);
         let (Some(by_writer), Some(by_target)) = (comparison.by_writer, comparison.by_target)
         else {

@@ -9,7 +9,7 @@ use super::trials::{compares_values, writer_then_target};
 use super::unreadable::shrunk_without_expiry;
 
 /// Returns what a rollback would convert or lose, and how long its restart took.
-pub fn rollback(facts: &Facts, new: &Reading, old: Read<'_>) -> Result<Vec<Finding>, Stop> {
+pub(crate) fn rollback(facts: &Facts, new: &Reading, old: Read<'_>) -> Result<Vec<Finding>, Stop> {
     let Ok(old) = old else {
         return Ok(vec![Finding::RollbackWouldLose(Vec::new())]);
     };

@@ -56,7 +56,7 @@ pub(super) struct Evidence<'a> {
 
 impl Evidence<'_> {
     /// Returns what the target read of the models that need no second trial after the drain.
-    pub fn proven_readable(&self) -> Option<Reading> {
+    pub(crate) fn proven_readable(&self) -> Option<Reading> {
         let target = self
             .target
             .ok()

@@ -13,7 +13,7 @@ use super::facts::Facts;
 
 /// A fact that the decision needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Question {
+pub(crate) enum Question {
     Trial(Trial),
     /// Which models' live files differ from those in this copy?
     Changes(CopyId),
@@ -29,7 +29,7 @@ pub enum Question {
 
 /// Why the decision is not a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Stop {
+pub(crate) enum Stop {
     /// `procedure` gathers the fact, and runs the decision again.
     Ask(Question),
     Objection(Objection),

@@ -22,7 +22,7 @@ use super::questions::Stop;
 
 /// Compares the content of `models` in the files with that in `copy`. The same binary hashes both,
 /// so the file format does not matter. Returns `target_on_copy` and the losses.
-pub fn cost_of_restore<'a>(
+pub(crate) fn cost_of_restore<'a>(
     facts: &'a Facts,
     copy: &CopyId,
     models: &BTreeSet<String>,

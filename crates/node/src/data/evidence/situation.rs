@@ -11,7 +11,7 @@ use aegis_updates_model::data::{CopyId, Fence, Loss, is_unbroken};
 use crate::data::records::{Records, Restart};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Situation {
+pub(crate) enum Situation {
     /// Only a verified binary has run on the live files. Ends with the next planned start.
     Verified,
     /// An unverified binary has run, and clients were shut out throughout. The live files may be
@@ -35,7 +35,7 @@ pub enum Situation {
 
 impl Situation {
     /// `in_memory` are the models that the host carries from one process to the next.
-    pub fn of(
+    pub(crate) fn of(
         records: &Records,
         fence: Option<&Fence>,
         target: Digest,
@@ -76,7 +76,7 @@ impl Situation {
     }
 
     /// Returns what those files are known to lack.
-    pub fn missing(&self) -> Vec<Loss> {
+    pub(crate) fn missing(&self) -> Vec<Loss> {
         match self {
             Self::Exposed { missing, .. } => missing.clone(),
             Self::Verified | Self::Fenced { .. } => Vec::new(),

@@ -9,7 +9,7 @@ use super::questions::Stop;
 use super::situation::Situation;
 
 /// What the target read in a trial, and what the writer read on the same copy.
-pub struct TargetTrial<'a> {
+pub(crate) struct TargetTrial<'a> {
     /// `None` unless the writer ran first, and started.
     pub writer: Option<&'a Reading>,
     pub target: Read<'a>,
@@ -19,20 +19,20 @@ pub struct TargetTrial<'a> {
 }
 
 /// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
-pub fn forecasts_rollback(facts: &Facts) -> bool {
+pub(crate) fn forecasts_rollback(facts: &Facts) -> bool {
     facts.is_rehearsal() && !facts.task.is_rollback && facts.task.target != facts.writer
 }
 
 /// Whether the writer is tried even if the counts agree. An automatic rollback must not depend on
 /// the binary that has just failed.
-pub fn compares_values(facts: &Facts) -> bool {
+pub(crate) fn compares_values(facts: &Facts) -> bool {
     !facts.layout.hashable.is_empty()
         && facts.task.target != facts.writer
         && !facts.task.policy.recovery
 }
 
 /// Returns the trial in which the target runs on the files that the writer has just read and saved.
-pub fn writer_then_target(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
+pub(crate) fn writer_then_target(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
     let mut trial = Trial::new(&facts.files(), &[facts.writer, facts.task.target]);
     trial.digests.clone_from(&facts.layout.hashable);
     if forecasts_rollback(facts) && compares_values(facts) {
@@ -49,7 +49,7 @@ pub fn writer_then_target(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
 }
 
 /// Returns a trial in which the target runs on intact files.
-pub fn target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
+pub(crate) fn target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
     // One trial is enough, unless the writer's own start fails or damages the files.
     if forecasts_rollback(facts) && compares_values(facts) && facts.situation == Situation::Verified
     {

@@ -18,7 +18,7 @@ use super::trials::{compares_values, writer_then_target};
 use super::unsaved;
 
 #[derive(Default)]
-pub struct Shortfall {
+pub(crate) struct Shortfall {
     /// What the files hold, or held before an unverified binary ran, and the target does not read.
     pub unreadable: Vec<Loss>,
     /// What only the live process holds.
@@ -71,7 +71,11 @@ fn classify<'a>(
 }
 
 /// Returns what `target` lacks. `torn` are the torn models of the trial that it comes from.
-pub fn find(facts: &Facts, target: &Reading, torn: &BTreeSet<String>) -> Result<Shortfall, Stop> {
+pub(crate) fn find(
+    facts: &Facts,
+    target: &Reading,
+    torn: &BTreeSet<String>,
+) -> Result<Shortfall, Stop> {
     let (case, also_torn) = classify(facts, target)?;
     let already_lost = lost_by_unverified_binary(facts, target, case)?;
     let torn: BTreeSet<String> = torn | &also_torn;
@@ -240,7 +244,7 @@ fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss
 
 /// Returns the items of `later` that shrank between two earlier readings, unless they have lost their
 /// oldest record since. Expiry then explains the lower count, even if it repeats.
-pub fn shrunk_without_expiry(first: &Reading, second: &Reading, later: &Reading) -> Reading {
+pub(crate) fn shrunk_without_expiry(first: &Reading, second: &Reading, later: &Reading) -> Reading {
     let mut part = later.clone();
     part.retain(|model, item, _| {
         let oldest = |it: &Reading| it.oldest.get(model)?.get(item).copied();

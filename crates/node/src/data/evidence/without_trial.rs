@@ -10,7 +10,7 @@ use super::situation::Situation;
 
 /// Returns the stored models for which the rehearsal of a rollback says nothing about the files as
 /// they are now. Returns `None` if that cannot be told.
-pub fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
+pub(crate) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
     let Stage::Drained { readable, .. } = &facts.stage else {
         return None;
     };
@@ -46,7 +46,7 @@ fn is_still_readable(facts: &Facts, model: &str, live: &Reading, readable: &Read
 }
 
 /// Returns what only the running process holds. `survivors` are the models that a restart keeps.
-pub fn lost_with_process(facts: &Facts, survivors: &BTreeSet<String>) -> Vec<Loss> {
+pub(crate) fn lost_with_process(facts: &Facts, survivors: &BTreeSet<String>) -> Vec<Loss> {
     // The next process imports the export, so only what that left out is at risk.
     if let Some(left) = &facts.left_by_export {
         let left = left.iter().filter(|loss| !survivors.contains(&loss.model));

@@ -28,7 +28,7 @@ type Counted = (Reading, Option<Fence>);
 
 impl<H: DataHost> Check<'_, H> {
     /// Returns the verdict, and what the database holds if that could be counted.
-    pub async fn compare(&mut self) -> Result<(Verdict, Option<Reading>), DataError> {
+    pub(crate) async fn compare(&mut self) -> Result<(Verdict, Option<Reading>), DataError> {
         let (restart, binary) = (self.restart, self.binary);
         let mut before = restart.origin().reading.clone();
         if restart.restores_backup() {
@@ -111,7 +111,7 @@ impl<H: DataHost> Check<'_, H> {
 
     /// Runs a trial that may excuse a loss. The outcome is empty if this host cannot run it. Fails if its
     /// helper was killed, which must not blame the release.
-    pub async fn control_trial(&mut self, trial: &Trial) -> Result<TrialOutcome, DataError> {
+    pub(crate) async fn control_trial(&mut self, trial: &Trial) -> Result<TrialOutcome, DataError> {
         match run_trial(self.host, self.restart.task(), trial).await {
             Err(why @ DataError::Failed { .. }) => Err(why),
             outcome => Ok(outcome.unwrap_or_default()),

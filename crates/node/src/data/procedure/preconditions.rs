@@ -14,7 +14,7 @@ use crate::data::evidence::{Facts, Live};
 impl<H: DataHost> Step<'_, H> {
     /// Checks that the restart's copy fits. An update also needs room for the files that its rollback
     /// replaces, so that it can always be undone.
-    pub async fn check_room_for(&mut self, facts: &Facts) -> Result<(), Objection> {
+    pub(crate) async fn check_room_for(&mut self, facts: &Facts) -> Result<(), Objection> {
         let task = &facts.task;
         let is_same_binary = task.target == facts.writer;
         let copies = match facts.layout.storage {
@@ -33,7 +33,7 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Returns the findings if the restart may proceed although replicated writes are not stored.
-    pub fn without_write_store(
+    pub(crate) fn without_write_store(
         &self,
         facts: &Facts,
         why: DataError,

@@ -14,18 +14,18 @@ pub(super) struct Step<'a, H> {
 }
 
 impl<'a, H: DataHost> Step<'a, H> {
-    pub async fn load(host: &'a mut H) -> Result<Self, DataError> {
+    pub(crate) async fn load(host: &'a mut H) -> Result<Self, DataError> {
         let records = host.load().await?;
         Ok(Self { host, records })
     }
 
-    pub async fn store(&mut self) -> Result<(), DataError> {
+    pub(crate) async fn store(&mut self) -> Result<(), DataError> {
         self.host.store(&self.records).await
     }
 
     /// Gathers the facts that every decision needs. If the data is verified, it also records the
     /// writer and the count.
-    pub async fn observe(
+    pub(crate) async fn observe(
         &mut self,
         task: &DataTask,
         process: Process,

@@ -18,7 +18,8 @@ use serde::{Deserialize, Serialize};
 pub use self::crash_watch::CrashWatch;
 use self::replacement::Replacement;
 pub(super) use self::replacement::{ModelFiles, newly_skipped};
-pub use self::restart::{Origin, Pending, Restart};
+pub(crate) use self::restart::Pending;
+pub use self::restart::{Origin, Restart};
 use self::stored::Stored;
 pub(super) use self::transitions::RestoresEnd;
 use aegis_updates_model::base::digest::Digest;
@@ -89,11 +90,11 @@ impl Records {
         self.is_uncountable
     }
 
-    pub const fn may_miss_writes(&self) -> bool {
+    pub(crate) const fn may_miss_writes(&self) -> bool {
         self.may_miss_writes
     }
 
-    pub const fn file_history(&self) -> &History {
+    pub(crate) const fn file_history(&self) -> &History {
         &self.file_history
     }
 
@@ -106,7 +107,8 @@ impl Records {
         (self.restart.is_none() && !self.is_uncountable).then_some(&self.carry)
     }
 
-    pub const fn unreported(&self) -> &[Finding] {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) const fn unreported(&self) -> &[Finding] {
         self.unreported.as_slice()
     }
 

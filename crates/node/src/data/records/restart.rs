@@ -99,7 +99,7 @@ pub struct Origin {
 
 /// A decision that is carried out once the database has stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pending {
+pub(crate) struct Pending {
     pub start: Start,
     /// The fence under which `start` was decided.
     pub fence: Option<Fence>,
@@ -108,7 +108,7 @@ pub struct Pending {
 }
 
 impl Origin {
-    pub const fn uncounted(binary: Digest) -> Self {
+    pub(crate) const fn uncounted(binary: Digest) -> Self {
         Self {
             binary,
             refused_login: false,
@@ -143,23 +143,23 @@ impl Restart {
         &self.attempts().task
     }
 
-    pub const fn accepted(&self) -> &BTreeSet<String> {
+    pub(crate) const fn accepted(&self) -> &BTreeSet<String> {
         &self.attempts().accepted
     }
 
-    pub const fn suspect(&self) -> &BTreeSet<String> {
+    pub(crate) const fn suspect(&self) -> &BTreeSet<String> {
         &self.attempts().suspect
     }
 
-    pub const fn has_saved(&self) -> bool {
+    pub(crate) const fn has_saved(&self) -> bool {
         !self.attempts().saved.is_empty()
     }
 
-    pub const fn has_unsaved_exit(&self) -> bool {
+    pub(crate) const fn has_unsaved_exit(&self) -> bool {
         self.attempts().has_unsaved_exit
     }
 
-    pub fn start_fence(&self) -> Option<&Fence> {
+    pub(crate) fn start_fence(&self) -> Option<&Fence> {
         self.started()?.fence.as_ref()
     }
 
@@ -181,7 +181,7 @@ impl Restart {
         }
     }
 
-    pub fn unfinished(&self) -> &[Restore] {
+    pub(crate) fn unfinished(&self) -> &[Restore] {
         match self.files() {
             Some(Unverified { unfinished, .. }) => unfinished,
             Some(RestoringBackup(it)) => std::slice::from_ref(it),
@@ -190,21 +190,21 @@ impl Restart {
     }
 
     /// Whether the newest start was to replace the files with a `--back-up-data` copy.
-    pub fn restores_backup(&self) -> bool {
+    pub(crate) fn restores_backup(&self) -> bool {
         !matches!(self.files(), Some(Unverified { .. }) | None)
     }
 
     /// Whether the files may be partly those of a `--back-up-data` copy.
-    pub fn is_half_restored(&self) -> bool {
+    pub(crate) fn is_half_restored(&self) -> bool {
         matches!(self.files(), Some(RestoringBackup(_) | BackupAbandoned))
     }
 
     /// Whether every restore that has begun has also completed.
-    pub fn is_restored(&self) -> bool {
+    pub(crate) fn is_restored(&self) -> bool {
         self.unfinished().is_empty() && !self.is_half_restored()
     }
 
-    pub fn has_converted(&self) -> bool {
+    pub(crate) fn has_converted(&self) -> bool {
         self.restores().iter().any(|it| it.copy.is_converted())
     }
 
@@ -214,7 +214,7 @@ impl Restart {
     }
 
     /// Whether `binary` is the last verified one, and the live files are as it has left them.
-    pub fn has_own_files(&self, binary: Digest) -> bool {
+    pub(crate) fn has_own_files(&self, binary: Digest) -> bool {
         let is_back = |it: &Started| it.binary == binary && it.is_back_on_own_files;
         binary == self.origin().binary && self.started().is_none_or(is_back) && self.is_restored()
     }
@@ -234,7 +234,7 @@ impl Restart {
     ///
     /// For example, an update from A to B starts B. `protect` records a rollback to A as the task, and
     /// that plan is cancelled before the stop. B still runs, and is verified as an update.
-    pub fn is_rollback(&self, running: Digest) -> bool {
+    pub(crate) fn is_rollback(&self, running: Digest) -> bool {
         // A restore of everything shows no rollback, because the retry of an update also makes one.
         let has_restored_models = self.restores().iter().any(|it| it.models.is_some());
         let is_back = running == self.task().target || running == self.origin().binary;
@@ -242,17 +242,17 @@ impl Restart {
     }
 
     /// Whether `running` has replaced the origin's binary in an update.
-    pub fn is_update(&self, running: Digest) -> bool {
+    pub(crate) fn is_update(&self, running: Digest) -> bool {
         !self.is_rollback(running) && running != self.origin().binary
     }
 
     /// Whether `running` comes from an update that a rollback can still undo.
-    pub fn can_roll_back(&self, running: Digest) -> bool {
+    pub(crate) fn can_roll_back(&self, running: Digest) -> bool {
         self.is_update(running) && !self.task().is_irreversible
     }
 
     /// Returns the consent under which `running` is verified.
-    pub fn policy_for(&self, running: Digest) -> DataPolicy {
+    pub(crate) fn policy_for(&self, running: Digest) -> DataPolicy {
         let is_withdrawn = self.task().is_rollback && !self.is_rollback(running);
         match self {
             _ if !is_withdrawn => self.task().policy.clone(),
@@ -262,13 +262,13 @@ impl Restart {
     }
 
     /// Returns the pending decision, if it was made for this binary.
-    pub fn pending_for(&self, binary: Digest) -> Option<&Pending> {
+    pub(crate) fn pending_for(&self, binary: Digest) -> Option<&Pending> {
         let Attempts { task, pending, .. } = self.attempts();
         pending.as_ref().filter(|_| task.target == binary)
     }
 
     /// Whether the live files are the origin's and have no copy yet. Its binary may have started again.
-    pub fn needs_origin_copy(&self) -> bool {
+    pub(crate) fn needs_origin_copy(&self) -> bool {
         self.origin().copy.is_none() && self.last_binary() == self.origin().binary
     }
 }

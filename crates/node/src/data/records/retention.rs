@@ -6,7 +6,8 @@ use super::Records;
 use super::restart::Attempts;
 
 impl Records {
-    pub const fn retained(&self) -> &Retained {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) const fn retained(&self) -> &Retained {
         &self.retained
     }
 

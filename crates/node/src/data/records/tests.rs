@@ -26,7 +26,7 @@ fn stored(fields: Value) -> Value {
     restart
 }
 
-pub fn load(fields: Value) -> Records {
+pub(crate) fn load(fields: Value) -> Records {
     serde_json::from_value(json!({ "restart": stored(fields) })).unwrap()
 }
 

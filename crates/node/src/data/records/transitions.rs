@@ -14,7 +14,7 @@ use super::restart::{Attempts, LiveFiles, Origin, Pending, Restart, Started};
 use super::{CrashWatch, Records};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum RestoresEnd {
+pub(crate) enum RestoresEnd {
     Completed,
     /// An operator has lifted the start lock, and files must not change under a running database.
     Abandoned,

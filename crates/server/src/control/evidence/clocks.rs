@@ -16,7 +16,7 @@ use crate::control::replica::millis;
 
 impl SampleStore {
     /// Records the wall clock reading from a member's health sample.
-    pub fn record_clock(&self, term: u64, member: MemberId, wall_ms: Option<u64>) {
+    pub(crate) fn record_clock(&self, term: u64, member: MemberId, wall_ms: Option<u64>) {
         self.record_clock_at(term, member, wall_ms, Instant::now());
     }
 
@@ -34,7 +34,7 @@ impl SampleStore {
     ///
     /// A reading is advanced by the time since it arrived. Network delay therefore makes a clock
     /// appear behind, never ahead.
-    pub fn majority_wall_ms(
+    pub(crate) fn majority_wall_ms(
         &self,
         term: u64,
         state: &State,

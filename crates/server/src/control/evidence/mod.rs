@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use aegis_updates_api::member::HostView;
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, RECONNECT_GRACE};
@@ -79,7 +79,7 @@ struct HostRecord {
 
 impl SampleStore {
     /// Records a host's health sample, received as the leader of `term`.
-    pub fn record_sample(
+    pub(crate) fn record_sample(
         &self,
         term: u64,
         node: NodeName,
@@ -132,7 +132,7 @@ impl SampleStore {
     }
 
     /// Records what else came with a host's latest sample.
-    pub fn record_progress(
+    pub(crate) fn record_progress(
         &self,
         term: u64,
         node: &NodeName,
@@ -149,7 +149,7 @@ impl SampleStore {
     }
 
     /// Records the result of the leader's own probe of an unreachable host's database.
-    pub fn record_probe(&self, term: u64, node: NodeName, is_serving: bool) {
+    pub(crate) fn record_probe(&self, term: u64, node: NodeName, is_serving: bool) {
         self.record_probe_at(term, node, is_serving, Instant::now());
     }
 
@@ -166,7 +166,7 @@ impl SampleStore {
     }
 
     /// Records a member's disk report. `None` clears its fault.
-    pub fn record_disk(&self, state: &State, from: MemberId, fault: Option<DiskFault>) {
+    pub(crate) fn record_disk(&self, state: &State, from: MemberId, fault: Option<DiskFault>) {
         let Some(node) = state.nodes.values().find(|node| node.member == from) else {
             return;
         };
@@ -187,12 +187,12 @@ impl SampleStore {
     }
 
     /// Waits for the next sample. Each sample wakes one waiter.
-    pub async fn wait_for_sample(&self) {
+    pub(crate) async fn wait_for_sample(&self) {
         self.arrived.notified().await;
     }
 
     /// Whether the host's latest sample in this term is at most `within` old.
-    pub fn seen_within(&self, term: u64, node: &NodeName, within: Duration) -> bool {
+    pub(crate) fn seen_within(&self, term: u64, node: &NodeName, within: Duration) -> bool {
         let samples = self.lock();
         let entry = samples.as_ref().filter(|entry| entry.term == term);
         entry
@@ -236,7 +236,11 @@ impl SampleStore {
     }
 
     /// Returns the status of each host for the API.
-    pub fn hosts(&self, state: &State, consensus: &ConsensusView) -> BTreeMap<NodeName, HostView> {
+    pub(crate) fn hosts(
+        &self,
+        state: &State,
+        consensus: &ConsensusView,
+    ) -> BTreeMap<NodeName, HostView> {
         let view = self.view(state, consensus);
         let supported = self.supported(consensus.term);
         let host_view = |(name, host): (NodeName, Host)| {
@@ -356,7 +360,7 @@ pub(crate) fn counts_for_quorum(consensus: &ConsensusView, id: u64) -> bool {
 
 /// Whether a member responded recently and is at most `LAG_MAX` entries behind. A member with no
 /// entries is never caught up, however short the log is.
-pub fn caught_up(replication: &Replication, last_log: Option<u64>) -> bool {
+pub(crate) fn caught_up(replication: &Replication, last_log: Option<u64>) -> bool {
     let last_log = last_log.unwrap_or(0);
     let is_within_lag = |matched| last_log.saturating_sub(matched) <= LAG_MAX;
     let contact_age = replication.last_contact_age;

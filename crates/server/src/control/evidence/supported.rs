@@ -13,7 +13,7 @@ use super::{HostRecord, SampleStore};
 
 impl SampleStore {
     /// Returns the supported versions of the nodes that have sent a recent sample in `term`.
-    pub fn supported(&self, term: u64) -> BTreeMap<NodeName, Supported> {
+    pub(crate) fn supported(&self, term: u64) -> BTreeMap<NodeName, Supported> {
         self.supported_at(term, Instant::now())
     }
 

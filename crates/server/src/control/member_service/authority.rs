@@ -16,8 +16,7 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_cluster::state_machine::commands::{Command, StartCaRotation};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::{Reply, State};
-use aegis_updates_host_os::storage::files::run_blocking;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MutexExt as _, run_blocking};
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
@@ -122,12 +121,12 @@ impl KeyStore {
 
 impl MemberService {
     /// Waits until the key files have changed since the last call. Supports one waiting task.
-    pub async fn keys_changed(&self) {
+    pub(crate) async fn keys_changed(&self) {
         self.key_store.changed.notified().await;
     }
 
     /// Records when the certificate that the API serves expires.
-    pub fn set_api_expiry(&self, expiry: Option<SystemTime>) {
+    pub(crate) fn set_api_expiry(&self, expiry: Option<SystemTime>) {
         self.key_store.lock().api_expiry = expiry;
     }
 
@@ -144,7 +143,7 @@ impl MemberService {
     }
 
     /// Returns the newest CA's certificate and key, but only to a voter.
-    pub fn handle_authority_request(&self, to: MemberId) -> AuthorityResponse {
+    pub(crate) fn handle_authority_request(&self, to: MemberId) -> AuthorityResponse {
         let is_voter = self.replica.consensus().voters.contains(&to.0);
         let newest = self.newest_ca().filter(|_| is_voter)?;
         let held = self.key_store.lock();
@@ -154,7 +153,7 @@ impl MemberService {
     }
 
     /// Issues a certificate from the newest CA for a member's existing key.
-    pub fn certify(&self, member: MemberId, message: &CertifyRequest) -> CertifyResponse {
+    pub(crate) fn certify(&self, member: MemberId, message: &CertifyRequest) -> CertifyResponse {
         // Sign in any phase, because the requester may have applied the next phase before this
         // member.
         let signing_ca = self
@@ -374,7 +373,7 @@ impl MemberService {
 
     /// Starts a CA rotation if this member is the leader. The new key is on disk before the command
     /// is proposed.
-    pub async fn handle_rotate_ca(&self, message: &RotateCaRequest) -> MembershipResponse {
+    pub(crate) async fn handle_rotate_ca(&self, message: &RotateCaRequest) -> MembershipResponse {
         if !self.is_leader() {
             return LeaderResponse::NotLeader;
         }

@@ -47,7 +47,7 @@ impl<T: Clone> Cache<T> {
 
 impl MemberService {
     /// Returns the local host's forecast, which is empty after a timeout.
-    pub async fn forecast(&self) -> Forecast {
+    pub(crate) async fn forecast(&self) -> Forecast {
         let fresh = async {
             let (mut forecast, outside_peers) =
                 tokio::join!(self.local_host.forecast(), self.find_outside_peers());
@@ -61,7 +61,7 @@ impl MemberService {
         timeout(CHECK_TIMEOUT, forecast).await.unwrap_or_default()
     }
 
-    pub async fn has_no_peers(&self) -> bool {
+    pub(crate) async fn has_no_peers(&self) -> bool {
         self.local_host.has_no_peers().await
     }
 
@@ -72,7 +72,7 @@ impl MemberService {
             .await
     }
 
-    pub async fn strands_writes(&self) -> bool {
+    pub(crate) async fn strands_writes(&self) -> bool {
         let cache = &self.forecasts.strands_writes;
         let strands = cache.get(FORECAST_LIFETIME, self.local_host.strands_writes());
         timeout(CHECK_TIMEOUT, strands).await.unwrap_or(false)

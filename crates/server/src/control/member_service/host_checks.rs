@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host_os::is_local_address;
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::text::format_names;
@@ -65,7 +65,7 @@ fn describe_cautions(hosts: Vec<(&str, Vec<HostCaution>)>, kind: Kind) -> Vec<St
 
 impl MemberService {
     /// Checks the release on the local host. Returns an empty result on timeout.
-    pub async fn check_release(&self, request: HostCheckRequest) -> HostCheck {
+    pub(crate) async fn check_release(&self, request: HostCheckRequest) -> HostCheck {
         let origins = self.replica.origins();
         timeout(
             CHECK_TIMEOUT,
@@ -77,7 +77,11 @@ impl MemberService {
 
     /// Returns the addresses from which this host connects to a member's database, and those of
     /// `aliases` that belong to this host.
-    pub async fn sources_towards(&self, member: MemberId, aliases: Vec<IpAddr>) -> Vec<SocketAddr> {
+    pub(crate) async fn sources_towards(
+        &self,
+        member: MemberId,
+        aliases: Vec<IpAddr>,
+    ) -> Vec<SocketAddr> {
         let state = self.replica.state();
         let Some(node) = state.node_of_member(member) else {
             return Vec::new();
@@ -86,18 +90,18 @@ impl MemberService {
             .local_host
             .sources_towards(host_and_port(&node.address).to_owned())
             .await;
-        let own = aliases.into_iter().filter(|it| is_local(*it));
+        let own = aliases.into_iter().filter(|it| is_local_address(*it));
         sources.extend(own.map(|it| SocketAddr::new(it, 0)));
         sources
     }
 
-    pub async fn data_cautions(&self) -> Vec<HostCaution> {
+    pub(crate) async fn data_cautions(&self) -> Vec<HostCaution> {
         let cautions = timeout(CHECK_TIMEOUT, self.local_host.data_cautions()).await;
         cautions.unwrap_or_default()
     }
 
     /// Returns the cautions for a leader that runs an older version.
-    pub async fn caution_texts(&self) -> Vec<String> {
+    pub(crate) async fn caution_texts(&self) -> Vec<String> {
         let cautions = self.data_cautions().await;
         cautions.into_iter().map(HostCaution::into_text).collect()
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aegis_updates_cluster::decision;
 use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::QUORUM_ACK_AGE_MAX;
@@ -95,7 +95,7 @@ impl MemberService {
 
     /// Sends this host's permit request to the leader once. The host agent is responsible for
     /// retrying.
-    pub async fn request_permit(&self, request: PermitRequest) -> PermitResponse {
+    pub(crate) async fn request_permit(&self, request: PermitRequest) -> PermitResponse {
         let view = self.replica.consensus();
         match view.leader {
             Some(leader) if leader == view.id => {
@@ -193,7 +193,7 @@ impl MemberService {
 
     /// Commits a report from this host. Reports have sequence numbers, so one can safely be resent
     /// after an unknown outcome.
-    pub async fn observe(&self, observation: Observation) -> Result<(), WriteError> {
+    pub(crate) async fn observe(&self, observation: Observation) -> Result<(), WriteError> {
         let request = self.replica.member_request(Command::Observe(observation));
         self.replica.submit(request).await.map(drop)
     }

@@ -92,7 +92,7 @@ impl MemberService {
     }
 
     /// Runs a transfer or membership change if this member is the leader.
-    pub async fn handle_membership_request(
+    pub(crate) async fn handle_membership_request(
         &self,
         request: &MembershipRequest,
     ) -> MembershipResponse {

@@ -26,11 +26,8 @@ use std::time::Duration;
 use aegis_updates_api::member::Identity;
 use aegis_updates_cluster::snapshots::Signed;
 use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
-use aegis_updates_host::cluster_link::Piece;
-use aegis_updates_host_release::binary::fetch::upload::Upload;
-use aegis_updates_host_release::binary::inspect::InspectRequest;
-use aegis_updates_host_release::trust;
-use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_host::Piece;
+use aegis_updates_host_release::{InspectRequest, TrustError, Upload, VerifiedRepository};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
@@ -133,8 +130,8 @@ pub trait LocalHost: Send + Sync + 'static {
         _repository: Repository,
         _origins: Option<Vec<String>>,
         _wall_ms: u64,
-    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
-        Box::pin(ready(Err(trust::Error::Unreadable(
+    ) -> BoxFuture<'_, Result<VerifiedRepository, TrustError>> {
+        Box::pin(ready(Err(TrustError::Unreadable(
             "this host does not support downloads".to_owned(),
         ))))
     }
@@ -209,7 +206,7 @@ impl MemberService {
         }
     }
 
-    pub const fn notification_failures(&self) -> &notifier::Failures {
+    pub(crate) const fn notification_failures(&self) -> &notifier::Failures {
         &self.notification_failures
     }
 
@@ -217,7 +214,7 @@ impl MemberService {
         &self.replica
     }
 
-    pub async fn read_chunk(&self, sha256: Digest, offset: u64) -> Option<Piece> {
+    pub(crate) async fn read_chunk(&self, sha256: Digest, offset: u64) -> Option<Piece> {
         if !self.policy_allows_sharing() {
             return None;
         }
@@ -230,7 +227,7 @@ impl MemberService {
     }
 
     /// Signs `statement` with this member's private key.
-    pub fn sign(&self, statement: &str) -> Option<Signed> {
+    pub(crate) fn sign(&self, statement: &str) -> Option<Signed> {
         let signed = self.key_store.keys().credentials.sign(statement.as_bytes());
         let signed = signed
             .inspect_err(|error| tracing::error!(%error, "failed to sign with the member key"));

@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host_os::is_local_address;
 use aegis_updates_model::base::address::host_and_port;
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
@@ -25,7 +25,7 @@ impl<'a> Endpoint<'a> {
         let resolved = Vec::from_iter(lookup_host(text).await.into_iter().flatten());
         Self {
             text,
-            is_here: resolved.iter().any(|it| is_local(it.ip())),
+            is_here: resolved.iter().any(|it| is_local_address(it.ip())),
             resolved,
         }
     }

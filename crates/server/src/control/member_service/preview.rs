@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl MemberService {
     /// Computes the preview if this member is the leader.
-    pub async fn handle_preview(&self, request: &PreviewRequest) -> PreviewResponse {
+    pub(crate) async fn handle_preview(&self, request: &PreviewRequest) -> PreviewResponse {
         if !self.is_leader() {
             return LeaderResponse::NotLeader;
         }

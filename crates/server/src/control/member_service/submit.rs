@@ -15,7 +15,7 @@ use crate::control::service::{WriteError, WriteRequest};
 impl MemberService {
     /// Proposes a write from the member `from` if this member is the leader. It is never forwarded
     /// again.
-    pub async fn handle_forwarded(
+    pub(crate) async fn handle_forwarded(
         &self,
         from: MemberId,
         forwarded: SubmitRequest,

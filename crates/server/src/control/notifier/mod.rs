@@ -6,8 +6,8 @@
 //! the cluster state, so that the next leader resumes there. A message can be delivered more than
 //! once, and then has the same ID.
 
-pub mod message;
-mod receiver;
+pub(crate) mod message;
+pub(crate) mod receiver;
 mod transport;
 
 use std::collections::BTreeMap;
@@ -17,16 +17,16 @@ use std::time::Duration;
 use aegis_updates_api::member::Order;
 use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_cluster::state_machine::commands::RecordNotified;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
-use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_os::MutexExt as _;
+use aegis_updates_host_release::FetchConfig;
 use aegis_updates_model::base::version::Cluster;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-pub use self::message::{Message, message};
+pub(crate) use self::message::{Message, message};
+pub(crate) use self::receiver::NotifyConfig;
 use self::receiver::Receiver;
-pub use self::receiver::{NotifyConfig, signature};
 use super::member_service::MemberService;
 use super::service::{JournalCursor, StateService as _, StatusService as _};
 
@@ -42,7 +42,7 @@ const STALE_MS: u64 = 24 * 3_600_000;
 
 /// The receivers whose latest delivery from this member failed, with the reason and the time.
 #[derive(Debug, Default)]
-pub struct Failures(Mutex<BTreeMap<&'static str, (String, u64)>>);
+pub(crate) struct Failures(Mutex<BTreeMap<&'static str, (String, u64)>>);
 
 impl Failures {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<&'static str, (String, u64)>> {
@@ -50,7 +50,7 @@ impl Failures {
     }
 
     /// Returns each receiver that failed within the last day and has not recovered, and why.
-    pub fn current(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
+    pub(crate) fn current(&self, wall_ms: u64) -> Vec<(&'static str, String)> {
         let mut failures = self.lock();
         failures.retain(|_, (_, at_ms)| wall_ms.saturating_sub(*at_ms) < STALE_MS);
         failures
@@ -59,7 +59,7 @@ impl Failures {
             .collect()
     }
 
-    pub fn waits(&self, wall_ms: u64) -> impl Iterator<Item = Wait> {
+    pub(crate) fn waits(&self, wall_ms: u64) -> impl Iterator<Item = Wait> {
         self.current(wall_ms).into_iter().map(|(name, why)| {
             let detail = format!("notifications to the {name} receiver are failing: {why}");
             Wait::new(WaitKind::NeedsPerson, "notification_failed", None, detail)
@@ -78,7 +78,7 @@ struct Notifier<'a> {
 }
 
 /// Delivers notifications while this member is the leader, until `stop` changes.
-pub async fn run(
+pub(crate) async fn run(
     service: Arc<MemberService>,
     config: NotifyConfig,
     network: FetchConfig,

@@ -3,9 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_os::process::subprocess;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_os::{files, program_error, run_blocking, run_subprocess};
+use aegis_updates_host_release::FetchConfig;
 use aws_lc_rs::hmac;
 use serde::{Deserialize, Serialize};
 
@@ -104,7 +103,7 @@ impl NotifyConfig {
             };
             Some(format!("notify.{key}: {}: {why}", path.display()))
         });
-        let command = subprocess::program_error(&self.command);
+        let command = program_error(&self.command);
         problems
             .chain(command.map(|why| format!("notify.command: {why}")))
             .collect()
@@ -161,7 +160,7 @@ impl Receiver<'_> {
             }
             // The `NODE` variable is left empty.
             Self::Command(command) => {
-                let result = subprocess::run(command, "", &json, DELIVERY_TIMEOUT).await;
+                let result = run_subprocess(command, "", &json, DELIVERY_TIMEOUT).await;
                 result.map_err(|error| error.to_string().into())
             }
         }
@@ -177,7 +176,7 @@ pub fn signature(secret: &str, unix_s: u64, body: &str) -> String {
 
 async fn read_trimmed(file: &Path) -> Result<String, DeliveryError> {
     let path = file.to_owned();
-    let text = files::run_blocking(move || files::read_text(&path)).await;
+    let text = run_blocking(move || files::read_text(&path)).await;
     let text = text.map_err(|error| format!("failed to read {}: {error}", file.display()))?;
     Ok(text.trim().to_owned())
 }

@@ -3,7 +3,7 @@
 //! The proxy is configured for downloads. It may be the only route to an external receiver, and
 //! may refuse an internal one, and a URL does not show which kind it names.
 
-use aegis_updates_host_release::binary::FetchConfig;
+use aegis_updates_host_release::FetchConfig;
 use aegis_updates_http_client::{builder, root_cause};
 use reqwest::{ClientBuilder, StatusCode};
 use url::Url;
@@ -13,7 +13,7 @@ use super::receiver::{DELIVERY_TIMEOUT, DeliveryError};
 /// The header with the timestamp and the signature, a hex-encoded HMAC-SHA256 of `TIME.BODY`.
 const SIGNATURE_HEADER: &str = "x-aegis-updates-signature";
 
-pub async fn post(
+pub(crate) async fn post(
     network: &FetchConfig,
     url: &str,
     body: String,

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aegis_updates_host::cluster_link::Piece;
+use aegis_updates_host::Piece;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_raft::network::{PeerClient, PeerError};
 use http::{Method, Request, Response, StatusCode};

@@ -4,6 +4,6 @@
 //! They use the same mutual TLS listener as Raft. `wire` defines the messages, `client` sends them,
 //! and `server` dispatches them to `MemberService`.
 
-pub mod client;
-pub mod server;
-pub mod wire;
+pub(crate) mod client;
+pub(crate) mod server;
+pub(crate) mod wire;

@@ -51,7 +51,7 @@ pub(crate) const NO_PEERS: &str = "/peer/no-peers";
 /// Returns `Forecast::strands_writes`, which also applies to a drain. Older daemons lack it.
 pub(crate) const STRANDS_WRITES: &str = "/peer/strands-writes";
 /// Returns the last lines of the receiver's database log.
-pub const LOG: &str = "/peer/log";
+pub(crate) const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.
 pub const COPIES: &str = "/peer/copies";
 pub const DELETE_COPY: &str = "/peer/delete-copy";
@@ -181,7 +181,7 @@ pub struct HostCheck {
 impl HostCheck {
     /// Copies the result into `node`. `stored_bytes` is the release's size if any host already has
     /// it, in which case the origin is not needed and its errors are ignored.
-    pub fn apply_to(self, stored_bytes: Option<u64>, node: &mut PreviewNode) {
+    pub(crate) fn apply_to(self, stored_bytes: Option<u64>, node: &mut PreviewNode) {
         node.disk_free_bytes = self.disk_free_bytes;
         let size_result = match stored_bytes {
             Some(_) => Some(Ok(stored_bytes)),
@@ -269,7 +269,7 @@ pub struct CertifyRequest {
 
 /// The certificate in PEM. `None` if the member cannot sign for that CA, or the key is not the
 /// sender's registered key.
-pub type CertifyResponse = Option<String>;
+pub(crate) type CertifyResponse = Option<String>;
 
 /// Asks the leader to start a CA rotation. It can contain a private key, so it does not implement
 /// `Debug`.
@@ -284,7 +284,7 @@ pub struct RotateCaRequest {
 
 /// The newest CA's certificate and key. `None` if the sender is not a voter, or the member does not
 /// have the key.
-pub type AuthorityResponse = Option<(String, String)>;
+pub(crate) type AuthorityResponse = Option<(String, String)>;
 
 /// The identity and certificates that a new member needs to start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -298,12 +298,12 @@ pub struct Admitted {
 }
 
 /// Converts a result to its wire form, in which an error is its message with all causes.
-pub fn reply<T>(result: anyhow::Result<T>) -> Result<T, String> {
+pub(crate) fn reply<T>(result: anyhow::Result<T>) -> Result<T, String> {
     result.map_err(|error| format!("{error:#}"))
 }
 
 /// The inverse of `reply`.
-pub fn from_reply<T>(reply: Result<T, String>) -> anyhow::Result<T> {
+pub(crate) fn from_reply<T>(reply: Result<T, String>) -> anyhow::Result<T> {
     reply.map_err(anyhow::Error::msg)
 }
 

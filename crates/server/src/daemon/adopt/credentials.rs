@@ -6,9 +6,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::adapter::aegis::Credentials;
-use aegis_updates_host_os::storage::files::{self, io_context};
-use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_database::aegis::Credentials;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, guarded};
 use toml_edit::{DocumentMut, Value};
 
 /// Returns the default credentials file of a configuration: `database.credentials` beside

@@ -6,10 +6,9 @@ use std::net::{IpAddr, Ipv4Addr, TcpStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_managers::{DetectedManager, detect_manager};
+use aegis_updates_host_os::{Launch, proc};
 use anyhow::{Context as _, bail};
 
 use super::profile::{Profile, is_loopback};
@@ -22,7 +21,7 @@ const DEFAULT_PORT: u16 = 9090;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 const RESPONSE_MAX_BYTES: u64 = 1 << 20;
 
-pub struct RunningDatabase {
+pub(crate) struct RunningDatabase {
     pub pid: u32,
     /// The file that it is executing, with all symbolic links resolved.
     pub binary: PathBuf,
@@ -120,7 +119,7 @@ fn started_as(pid: u32) -> Option<PathBuf> {
 
 impl RunningDatabase {
     /// Returns `None` if the process has exited or this user may not inspect it.
-    pub fn read(pid: u32, port: Option<u16>) -> Option<Self> {
+    pub(crate) fn read(pid: u32, port: Option<u16>) -> Option<Self> {
         let launch = Launch::from_pid(pid)?;
         if let Some(profile) = detect_profile(pid) {
             return Some(Self {
@@ -216,7 +215,7 @@ impl RunningDatabase {
         user == self.user().to_string() || user == self.user_name()
     }
 
-    pub fn data_dir(&self) -> Option<PathBuf> {
+    pub(crate) fn data_dir(&self) -> Option<PathBuf> {
         let directory = CommandLine::of(&self.launch).data_dir?;
         Some(self.launch.working_dir.join(directory))
     }
@@ -234,7 +233,7 @@ impl RunningDatabase {
     }
 
     /// Describes the process and its manager, as lines to show the user.
-    pub fn describe(&self) -> Vec<String> {
+    pub(crate) fn describe(&self) -> Vec<String> {
         let (program, port) = (self.binary.display(), self.port);
         vec![
             format!("Found {program} (PID {}) on port {port}.", self.pid),

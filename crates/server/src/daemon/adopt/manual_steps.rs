@@ -3,9 +3,8 @@
 
 use std::path::Path;
 
-use aegis_updates_host_managers::service::manual_move::ManualMove;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::shell::shell_quote;
+use aegis_updates_host_managers::ManualMove;
+use aegis_updates_host_os::{files, shell_quote};
 
 use super::discovery::RunningDatabase;
 
@@ -87,8 +86,8 @@ fn with_secrets(database: &RunningDatabase, restart: &str) -> String {
 mod tests {
     use std::path::PathBuf;
 
-    use aegis_updates_host_managers::service::detect::DetectedManager;
-    use aegis_updates_host_os::process::launch::Launch;
+    use aegis_updates_host_managers::DetectedManager;
+    use aegis_updates_host_os::Launch;
 
     use super::super::profile::Profile;
     use super::*;

@@ -7,7 +7,7 @@
 //! trust, `other_hosts` finds the remote peers, and `ports` assigns the daemons' ports.
 
 mod claims;
-pub mod credentials;
+pub(crate) mod credentials;
 mod discovery;
 mod manual_steps;
 mod naming;
@@ -22,19 +22,12 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::adapter::aegis::Credentials;
-use aegis_updates_host_database::adapter::aegis::command_line::AEGIS_PORT_FLAGS;
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_managers::find_save_risk;
-use aegis_updates_host_managers::service::adoption::path_outside_service;
-use aegis_updates_host_managers::service::detect::DetectedManager;
-use aegis_updates_host_managers::service::diagnosis::check_no_rival_unit;
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::system::address::route_source;
+use aegis_updates_host_database::aegis::{AEGIS_PORT_FLAGS, CommandLine, Credentials};
+use aegis_updates_host_managers::{
+    DetectedManager, check_no_rival_unit, find_save_risk, path_outside_service,
+};
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{Install, Launch, files, proc, route_source};
 use anyhow::{anyhow, bail};
 use toml::{Table, Value};
 

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_os::files;
 use aegis_updates_model::base::ids::NodeName;
 use anyhow::bail;
 

@@ -2,12 +2,11 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host_managers::service::detect::DetectedManager;
+use aegis_updates_host_managers::DetectedManager;
+use aegis_updates_host_os::files;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::process::proc::executes;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_release::binary::install::private_copy;
-use aegis_updates_host_release::binary::install::running::copy_running_binary;
+use aegis_updates_host_os::proc::executes;
+use aegis_updates_host_release::{copy_running_binary, replace_with_copy};
 use anyhow::anyhow;
 
 use crate::config::Config;
@@ -31,7 +30,7 @@ pub struct DetectedNode {
 impl DetectedNode {
     /// Creates the node's own copy of a shared binary. Keeps a file that a daemon already manages.
     pub async fn copy_binary(&self, config: &Config) -> anyhow::Result<()> {
-        if private_copy::replace_with_copy(&config.database.install())? {
+        if replace_with_copy(&config.database.install())? {
             return Ok(());
         }
         let path = &config.database.install_path;

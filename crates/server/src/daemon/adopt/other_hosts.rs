@@ -5,9 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::time::Duration;
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_os::{is_local_address, proc};
 use aegis_updates_model::base::address::host_of;
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
@@ -42,7 +41,7 @@ impl OtherHost {
     }
 
     pub(crate) fn is_this_host(peer: &str) -> bool {
-        resolve(peer).any(|it| is_local(it.ip()))
+        resolve(peer).any(|it| is_local_address(it.ip()))
     }
 }
 
@@ -131,7 +130,8 @@ fn joined_peers(database: &RunningDatabase) -> anyhow::Result<Vec<Peer>> {
     let configured = CommandLine::of(&database.launch).peers;
     let is_neighbor = |address: SocketAddr| {
         let listeners = proc::listening(address.port()).map_or(0, |it| it.sockets);
-        is_local(address.ip()) && is_local_peer_port(address.port(), listeners, port, &configured)
+        is_local_address(address.ip())
+            && is_local_peer_port(address.port(), listeners, port, &configured)
     };
     peers.retain(|peer| !resolve(&peer.address).any(is_neighbor));
     Ok(peers)
@@ -177,7 +177,7 @@ fn resolve(peer: &str) -> impl Iterator<Item = SocketAddr> + use<> {
 }
 
 fn foreign_addresses(peer: &str) -> Vec<IpAddr> {
-    let foreign = resolve(peer).filter(|it| !is_local(it.ip()));
+    let foreign = resolve(peer).filter(|it| !is_local_address(it.ip()));
     foreign.map(|it| it.ip()).collect()
 }
 

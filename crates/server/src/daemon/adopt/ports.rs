@@ -20,13 +20,13 @@ const OFFSET_MAX: u16 = 10_000;
 pub(super) struct Ports(BTreeSet<u16>);
 
 impl Ports {
-    pub fn of(installed: &Installed) -> Self {
+    pub(crate) fn of(installed: &Installed) -> Self {
         let all = installed.iter().flat_map(|(_, config)| addresses(config));
         Self(all.map(|(_, address)| address.port()).collect())
     }
 
     /// Reserves the first free block from `position` on, and returns its distance from the defaults.
-    pub fn reserve(&mut self, position: usize) -> u16 {
+    pub(crate) fn reserve(&mut self, position: usize) -> u16 {
         let block = |offset: u16| LISTENERS.map(|(_, port)| port + offset);
         let mut offsets = (0..OFFSET_MAX).step_by(STEP).skip(position);
         let free = offsets.find(|it| block(*it).iter().all(|port| !self.0.contains(port)));

@@ -1,7 +1,7 @@
 //! Chooses the databases that `adopt --set-up` includes. Any user can start an Aegis server, so a
 //! process must be related to the others to become a node of their cluster. All functions block.
 
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
+use aegis_updates_host_database::aegis::CommandLine;
 use anyhow::bail;
 
 use super::describes;

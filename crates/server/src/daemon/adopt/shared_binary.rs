@@ -6,10 +6,9 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_managers::service::relocation;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files::{self, io_context};
-use aegis_updates_host_os::storage::guarded;
+use aegis_updates_host_managers::check_movable;
+use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::{files, guarded, proc};
 use anyhow::bail;
 use toml_edit::{DocumentMut, value};
 
@@ -24,7 +23,7 @@ const COPIES: &str = "/opt/aegis-updates";
 
 /// Returns the path for the node's own copy of a shared binary, or `None` if its binary is not
 /// shared. Fails with instructions unless `--set-up` is given and can move the node. Blocking.
-pub fn own_path(
+pub(crate) fn own_path(
     database: &RunningDatabase,
     name: &str,
     set_up: bool,
@@ -53,7 +52,7 @@ pub fn own_path(
     let is_eligible = database.profile.is_none()
         && existing
             .is_none_or(|it| it.database.release_link.is_none() && database.is_started_as(it));
-    let advice = match is_eligible.then(|| relocation::check_movable(database.pid)) {
+    let advice = match is_eligible.then(|| check_movable(database.pid)) {
         Some(Ok(())) if set_up => return Ok(Some(own)),
         Some(Ok(())) => "Run `aegis-updates adopt --set-up`. It restarts nothing, and each node moves to its own \
                          copy during its first roll, which protects its data.\n\n".to_owned(),

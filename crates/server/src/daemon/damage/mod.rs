@@ -9,12 +9,10 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::{fmt, fs};
 
-use aegis_updates_host::agent::ledger_file;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
+use aegis_updates_host::{LedgerError, LedgerFile};
+use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::storage::digests::DigestCache;
-use aegis_updates_host_os::storage::files::io_context;
-use aegis_updates_host_os::storage::{files, json_file};
+use aegis_updates_host_os::{DigestCache, files, json_file};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_raft::store::inspect;
 use serde_json::Value;
@@ -27,7 +25,7 @@ use super::own_files::OwnDirectory;
 use crate::config::Config;
 use crate::migration;
 
-pub const RUNBOOK: &str = "docs/runbooks/damaged-file.md";
+pub(crate) const RUNBOOK: &str = "docs/runbooks/damaged-file.md";
 
 /// A file that cannot be used, and what an operator must do about it.
 #[derive(Debug)]
@@ -125,7 +123,7 @@ pub(crate) fn check_before_start(config: &Config) -> Result<(), Error> {
 }
 
 /// Replaces an error of the Raft store with one that names the damaged file, if there is one.
-pub fn explain(config: &Config, error: Error) -> Error {
+pub(crate) fn explain(config: &Config, error: Error) -> Error {
     if matches!(error, Error::Store(_) | Error::Start(_))
         && let Err(damage) = check_store(config, &DataDirectory::of(config))
     {
@@ -183,7 +181,7 @@ fn check_store(config: &Config, dirs: &DataDirectory) -> Result<(), Damage> {
 
 fn check_ledger(config: &Config, dirs: &DataDirectory) -> Result<(), Damage> {
     match LedgerFile::new(&dirs.ledger, &dirs.supervisor).load(&config.node.name) {
-        Err(ledger_file::Error::Io(error)) => Err(Repair::ReplaceLedger.unreadable(error)),
+        Err(LedgerError::Io(error)) => Err(Repair::ReplaceLedger.unreadable(error)),
         _ => Ok(()),
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use aegis_updates_api::client::Error;
 use aegis_updates_api::member::Consistency;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::files;
 use reqwest::StatusCode;
 
 use super::member::local_client_with_token;

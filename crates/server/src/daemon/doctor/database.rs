@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_managers::service::detect::{DetectedManager, detect_manager};
-use aegis_updates_host_os::process::subprocess;
+use aegis_updates_host_database::{Adapter, http as adapter};
+use aegis_updates_host_managers::{DetectedManager, detect_manager};
+use aegis_updates_host_os::program_error;
 
 use crate::config::Config;
 use crate::config::database::Manager;
@@ -13,11 +13,11 @@ use crate::daemon::host;
 /// Checks that the programs of hooks and commands exist. They change the database, so none is run.
 pub(super) fn check_programs(config: &Config) -> Option<String> {
     let mut problems = match host::adapter(config).as_deref() {
-        Ok(adapter::Adapter::Http(http)) => http.missing_programs(),
+        Ok(Adapter::Http(http)) => http.missing_programs(),
         _ => Vec::new(),
     };
     let mut look_up = |key: &str, argv: &[String]| {
-        problems.extend(subprocess::program_error(argv).map(|why| format!("{key}: {why}")));
+        problems.extend(program_error(argv).map(|why| format!("{key}: {why}")));
     };
     let hooks = &config.hooks;
     look_up("hooks.after_drain", &hooks.after_drain);

@@ -3,15 +3,11 @@
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-use aegis_updates_host_database::adapter::aegis::command_line::AEGIS_PORT_FLAGS;
-use aegis_updates_host_managers::service::diagnosis::check_no_rival_unit;
-use aegis_updates_host_managers::service::systemd::unit_of;
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::storage::space::free_space;
-use aegis_updates_host_release::binary::archive::release_dirs;
-use aegis_updates_host_release::binary::require_writable;
+use aegis_updates_host_database::aegis::AEGIS_PORT_FLAGS;
+use aegis_updates_host_managers::check_no_rival_unit;
+use aegis_updates_host_managers::systemd::unit_of;
+use aegis_updates_host_os::{Install, files, free_space, proc};
+use aegis_updates_host_release::{release_dirs, require_writable};
 use rustix::fs::StatVfsMountFlags;
 
 use crate::config::check::host_is_local;

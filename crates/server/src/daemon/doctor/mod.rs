@@ -19,13 +19,11 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::releases::Releases;
 use aegis_updates_cluster::advice::wait_reasons::WaitKind;
-use aegis_updates_host::availability::checks::CheckFailure;
-use aegis_updates_host::protection::secrets::{names, remaining_export};
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_managers::service::detect::detect_manager;
+use aegis_updates_host::secrets::remaining_export;
+use aegis_updates_host::{CheckFailure, secrets};
+use aegis_updates_host_managers::detect_manager;
 use aegis_updates_host_os::installation::marker;
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{proc, run_blocking};
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::plans::origins::unrestricted_warning;
 use futures_util::future::{BoxFuture, join_all};
@@ -96,7 +94,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
         report("commands", Some(problem));
     }
     let can_test_login = match host::adapter(config).as_deref() {
-        Ok(adapter::Adapter::Http(http)) => {
+        Ok(aegis_updates_host_database::Adapter::Http(http)) => {
             report("database", check_probes(http, None).await);
             if let Err(problem) = http.check_supported().await {
                 report("database set-up", Some(format!("{problem:#}")));
@@ -200,7 +198,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
     }
     findings.extend(super::shutdown_export::check(config, path, pid, has_login_failed).await);
     findings.extend(replication::check(config).await);
-    if let Some(problem) = names::describe_lost(&helper).await {
+    if let Some(problem) = secrets::describe_lost(&helper).await {
         findings.push(Finding {
             name: "lost secrets".to_owned(),
             problem: Some(problem),
@@ -214,7 +212,7 @@ pub async fn run_checks(config: &Config, path: &Path, start_command: &str) -> Ve
 /// configuration. `pid` is the database's process.
 pub async fn secret_warnings(config: &Config, path: &Path, pid: u32) -> Vec<String> {
     let at_reboot = super::shutdown_export::lasting_problem(config, path, pid).await;
-    let lost = names::describe_lost(&super::data_helper::helper(config, path)).await;
+    let lost = secrets::describe_lost(&super::data_helper::helper(config, path)).await;
     at_reboot.into_iter().chain(lost).collect()
 }
 
@@ -237,7 +235,7 @@ pub(crate) fn configured_checks(path: PathBuf) -> impl Fn() -> BoxFuture<'static
     move || {
         let (path, guard) = (path.clone(), lock.clone().try_lock_owned());
         Box::pin(async move {
-            let loaded = files::run_blocking(move || load(&path, std::env::vars())).await;
+            let loaded = run_blocking(move || load(&path, std::env::vars())).await;
             let (Ok(_guard), Ok(config)) = (guard, loaded) else {
                 return Vec::new();
             };
@@ -282,8 +280,7 @@ pub async fn warnings(config: &Config, path: &Path) -> Vec<(&'static str, String
     let boot = pid.and_then(|pid| detect_manager(pid).boot_warning());
     let obstacle = match config.database.adapter {
         Adapter::Aegis => {
-            aegis_updates_host::protection::find_obstacle(host_and_port(&config.database.address))
-                .await
+            aegis_updates_host::find_fence_obstacle(host_and_port(&config.database.address)).await
         }
         Adapter::Http => None,
     };

@@ -1,7 +1,7 @@
 //! Finds a peer's host that has started another cluster, as when all hosts run `adopt --set-up` at once.
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::run_blocking;
 
 use super::member::local_client;
 use crate::config::Config;

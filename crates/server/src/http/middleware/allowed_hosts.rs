@@ -24,7 +24,7 @@ pub enum AllowedHosts {
 impl AllowedHosts {
     /// Checks the `Host` header. The port is ignored, because a tunnel uses its own. A request
     /// without the header passes, because every browser sends it.
-    pub fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
+    pub(crate) fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
         let (Self::Listed(listed), Some(header_value)) = (self, headers.get(header::HOST)) else {
             return Ok(());
         };

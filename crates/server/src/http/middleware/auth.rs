@@ -30,7 +30,7 @@ pub enum ListenerKind {
 
 /// Identifies the caller. A bearer token takes precedence over a session cookie, and both over the
 /// control socket's host identity.
-pub fn principal(
+pub(crate) fn principal(
     api: &ApiState,
     listener_kind: ListenerKind,
     headers: &HeaderMap,
@@ -100,7 +100,7 @@ pub(crate) fn recently_revoked_approver(
 }
 
 /// Returns the request's bearer token, if it has one.
-pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
+pub(crate) fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
     let Some(header_value) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
     };

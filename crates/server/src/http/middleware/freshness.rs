@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::access::principal::Principal;
 use tokio::time::{Instant, sleep};
 
@@ -50,7 +50,7 @@ pub(crate) fn is_monitoring(route: &Route) -> bool {
 
 /// Rejects a token unless a quorum confirmed this member's state recently, or does so now. The
 /// state may advance meanwhile, so authenticate the caller again afterwards.
-pub async fn check(api: &ApiState, caller: &Principal) -> Result<(), Problem> {
+pub(crate) async fn check(api: &ApiState, caller: &Principal) -> Result<(), Problem> {
     if !matches!(caller, Principal::Token { .. }) {
         return Ok(());
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 /// The sustained rate, in requests per second. An operator with several terminals, or a polling
 /// script, stays far below it.
-pub const RATE_PER_S: u64 = 50;
+pub(crate) const RATE_PER_S: u64 = 50;
 /// The number of requests that an idle caller can send at once.
 const BURST: u64 = 100;
 /// Once there are this many buckets, those that have refilled are dropped.
@@ -46,7 +46,7 @@ impl Limiter {
 
     /// Counts one request. If the caller is over the limit, returns the milliseconds until the next
     /// request is allowed.
-    pub fn take(&mut self, caller: &str, now_ms: u64) -> Result<(), u64> {
+    pub(crate) fn take(&mut self, caller: &str, now_ms: u64) -> Result<(), u64> {
         let capacity = self.burst * REQUEST_COST;
         // Requests per second equals thousandths of a request per millisecond.
         let rate = self.rate_per_s.max(1);

@@ -13,7 +13,7 @@ const UNSET_LOGIN_UID: u32 = u32::MAX;
 
 /// Returns the peer's login name, or its UID if it has no name. Returns `None` for a root login or
 /// no login, where a name would add nothing to the host's identity.
-pub async fn login_name(stream: &UnixStream) -> Option<String> {
+pub(crate) async fn login_name(stream: &UnixStream) -> Option<String> {
     let pid = stream.peer_cred().ok()?.pid()?;
     // procfs is served from memory, so this read does not block on a disk.
     let text = fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?;

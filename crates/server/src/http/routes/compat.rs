@@ -66,7 +66,7 @@ async fn create(call: Call, body: CreatePlan) -> Result<Created<201, PlanWriteRe
 }
 
 /// Creates the plan, after storing any newer repository metadata that it needs.
-pub async fn create_plan(
+pub(crate) async fn create_plan(
     call: &Call,
     ValidatedPlan { spec, metadata, .. }: ValidatedPlan,
 ) -> Result<PlanId, Problem> {

@@ -50,7 +50,7 @@ impl Respond for Lines {
 }
 
 /// Streams pages of the records whose log index is in `first..=last`.
-pub fn pages(
+pub(crate) fn pages(
     call: &Call,
     first: u64,
     last: u64,

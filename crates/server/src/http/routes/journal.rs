@@ -93,7 +93,7 @@ async fn list(call: Call) -> Result<Journal, Problem> {
 }
 
 /// Parses the `family` query parameter, which is case-sensitive.
-pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
+pub(crate) fn family(call: &Call) -> Result<Option<Family>, Problem> {
     let parse = |text| {
         Family::from_str(text, false).map_err(|_| {
             Kind::MalformedParameter

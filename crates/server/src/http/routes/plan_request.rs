@@ -32,7 +32,7 @@ use crate::http::error_kind::Kind;
 pub(crate) const DRAIN_MAX: Millis = Millis::seconds(7 * 24 * 3_600);
 
 /// A validated request to create a plan.
-pub struct ValidatedPlan {
+pub(crate) struct ValidatedPlan {
     pub spec: Spec,
     /// The repository metadata that hosts need to verify the release. Set only if it is newer than
     /// the copy in the cluster state.
@@ -42,7 +42,7 @@ pub struct ValidatedPlan {
 }
 
 /// Validates the request, and resolves its release, nodes and strategy.
-pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Problem> {
+pub(crate) async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Problem> {
     let (release, metadata, selected_by) = match body.kind {
         plans::Kind::Update => {
             let resolved = release(call, &body).await?;
@@ -176,7 +176,7 @@ fn was_hard_fork(state: &State, release: &Release) -> bool {
 /// Builds the plan's data policy: which kinds of data loss the operator accepts, and whether to
 /// skip the rehearsal. Before cluster version 2 there are no data checks, so the default is
 /// returned.
-pub async fn data_policy(
+pub(crate) async fn data_policy(
     call: &Call,
     accept_loss: &[String],
     skip_rehearsal: bool,

@@ -14,7 +14,7 @@ use aegis_updates_cluster::advice::{attention, quorum, wait_reasons};
 use aegis_updates_cluster::state_machine::rollback_preference;
 use aegis_updates_dry_run as dry_run;
 use aegis_updates_dry_run::Fault;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::run_blocking;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::plans::plan;
 use aegis_updates_model::plans::plan::Status;
@@ -95,7 +95,7 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Proble
 }
 
 /// Lists plans, newest first. `cursor` is the last ID on the previous page.
-pub async fn list(call: Call) -> Result<Plans, Problem> {
+pub(crate) async fn list(call: Call) -> Result<Plans, Problem> {
     let limit = call.query.limit()?;
     let cursor: Option<PlanId> = call.query.parsed("cursor", Kind::MalformedPlanId)?;
     let status = call.query.text("status").map(status).transpose()?;
@@ -126,7 +126,7 @@ fn status(text: &str) -> Result<PlanStatus, Problem> {
     })
 }
 
-pub async fn show(call: Call) -> Result<WithEtag<PlanResponse>, Problem> {
+pub(crate) async fn show(call: Call) -> Result<WithEtag<PlanResponse>, Problem> {
     let id = call.plan()?;
     let state_read = call.read().await?;
     let plan = state_read.state.plan(id)?;

@@ -18,8 +18,7 @@ use aegis_updates_cluster::state_machine::commands::UpdateMetadata;
 use aegis_updates_cluster::state_machine::commands::release::roll_newest;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host_release::trust;
-use aegis_updates_host_release::trust::{SignedRelease, VerifiedRepository};
+use aegis_updates_host_release::{SignedRelease, TrustError, VerifiedRepository};
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::plans::origins::{Origins, archive_digest};
 use aegis_updates_model::releases::repository::{Metadata, Repository};
@@ -64,7 +63,7 @@ async fn show(call: Call) -> Result<ReleaseResponse, Problem> {
 }
 
 /// Lists the uploaded releases and, if a repository is trusted, its signed releases.
-pub async fn list(call: Call) -> Result<Releases, Problem> {
+pub(crate) async fn list(call: Call) -> Result<Releases, Problem> {
     let state_read = call.read().await?;
     let uploads = state_read
         .state
@@ -168,7 +167,7 @@ fn describe_release(
 }
 
 /// Returns the version that each node's database last reported.
-pub fn running_versions(state: &State) -> impl Iterator<Item = &str> {
+pub(crate) fn running_versions(state: &State) -> impl Iterator<Item = &str> {
     let nodes = state.nodes.values();
     nodes.filter_map(|node| node.database.version.as_deref())
 }
@@ -243,9 +242,9 @@ async fn import(call: Call, body: ImportMetadata) -> Result<WriteOutcome, Proble
 }
 
 /// The response's code is that of the trust rule that was violated.
-impl From<trust::Error> for Problem {
-    fn from(error: trust::Error) -> Self {
-        use trust::Error as Met;
+impl From<TrustError> for Problem {
+    fn from(error: TrustError) -> Self {
+        use aegis_updates_host_release::TrustError as Met;
         let message = error.to_string();
         let mut problem = match &error {
             Met::Superseded { by, .. } => Kind::ReleaseRefused

@@ -12,9 +12,8 @@ use std::collections::BTreeSet;
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::validation::check_url;
-use aegis_updates_host::executor::peer_fetch::OFFSET_PAST_END;
-use aegis_updates_host_release::binary::inspect::InspectRequest;
-use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_host::OFFSET_PAST_END;
+use aegis_updates_host_release::{InspectRequest, VerifiedRepository};
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
@@ -39,14 +38,14 @@ enum UrlOrigin {
 }
 
 /// A release, and where its URL and digest came from.
-pub struct Resolved {
+pub(crate) struct Resolved {
     pub release: Release,
     pub selected_by: Selection,
     /// The repository's metadata, if it is newer than the copy in the cluster state.
     pub metadata: Option<Metadata>,
 }
 
-pub struct Selection {
+pub(crate) struct Selection {
     /// Completes the phrase "selected by".
     pub text: String,
     /// The release is that of an earlier plan or upload.
@@ -67,7 +66,7 @@ impl Resolved {
 }
 
 /// Resolves the release that `body` asks for.
-pub async fn release(call: &Call, body: &CreatePlan) -> Result<Resolved, Problem> {
+pub(crate) async fn release(call: &Call, body: &CreatePlan) -> Result<Resolved, Problem> {
     let missing = || Kind::MalformedBody.problem("`version` is required for an update");
     let version = release_version(body.version.as_deref().ok_or_else(missing)?)?;
     let explicit_digest = body.sha256.as_deref().map(sha256).transpose()?;
@@ -430,8 +429,8 @@ pub(crate) fn release_version(text: &str) -> Result<Version, Problem> {
     })
 }
 
-pub fn sha256(text: &str) -> Result<Digest, Problem> {
-    Digest::pasted(aegis_updates_host_os::storage::text::trim(text)).map_err(|_| {
+pub(crate) fn sha256(text: &str) -> Result<Digest, Problem> {
+    Digest::pasted(aegis_updates_host_os::text::trim(text)).map_err(|_| {
         Kind::MalformedSha256.problem(format!(
             "`{}` is not a valid SHA-256 digest",
             truncate_input(text)
@@ -439,7 +438,7 @@ pub fn sha256(text: &str) -> Result<Digest, Problem> {
     })
 }
 
-pub fn url(text: &str) -> Result<String, Problem> {
+pub(crate) fn url(text: &str) -> Result<String, Problem> {
     let to_problem = |why: &str| {
         let redacted = redact_url(text);
         Kind::MalformedUrl.problem(format!("`{}` {why}", truncate_input(&redacted)))

@@ -6,7 +6,7 @@
 use std::sync::Mutex;
 
 use aegis_updates_api::{PREFIX, WriteOutcome, random};
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
@@ -35,7 +35,7 @@ routes! {
 
 /// This daemon's open sessions, oldest first.
 #[derive(Default)]
-pub struct Sessions(Mutex<Vec<OpenSession>>);
+pub(crate) struct Sessions(Mutex<Vec<OpenSession>>);
 
 /// An open session. Only hashes of the cookie and the token are stored.
 struct OpenSession {
@@ -60,7 +60,7 @@ struct SetCookie {
 impl Sessions {
     /// Returns the hash of the token behind a session cookie, unless the session is unknown or has
     /// expired.
-    pub fn token(&self, cookie: &Digest, wall_ms: u64) -> Option<Digest> {
+    pub(crate) fn token(&self, cookie: &Digest, wall_ms: u64) -> Option<Digest> {
         let mut sessions = self.0.locked();
         sessions.retain(|session| session.is_valid_at(wall_ms));
         let session = sessions

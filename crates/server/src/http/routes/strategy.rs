@@ -15,7 +15,7 @@ use crate::http::error_kind::Kind;
 
 /// Parses a strategy. If `max_unavailable` is a share of the cluster, it is converted to a number
 /// of nodes.
-pub async fn strategy(call: &Call, mut input: Value) -> Result<Strategy, Problem> {
+pub(crate) async fn strategy(call: &Call, mut input: Value) -> Result<Strategy, Problem> {
     if let Some(Value::String(text)) = input.get("max_unavailable") {
         let malformed = |why| {
             let message = format!("strategy field `max_unavailable`: {why}");

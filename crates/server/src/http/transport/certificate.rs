@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, RwLock};
 use std::time::SystemTime;
 
-use aegis_updates_host_os::storage::files::read_pem;
+use aegis_updates_host_os::files::read_pem;
 use aegis_updates_raft::pki;
 use anyhow::{Context as _, anyhow};
 use rustls::ServerConfig;
@@ -44,7 +44,7 @@ impl Certificate {
     /// Reloads both files, and returns true if the certificate changed. On error, for example if
     /// only one of the files has been replaced so far, the current pair stays in use. Blocks on
     /// file I/O.
-    pub fn refresh(&self) -> anyhow::Result<bool> {
+    pub(crate) fn refresh(&self) -> anyhow::Result<bool> {
         let reloaded = LoadedPair::load(&self.certificate, &self.key)?;
         let mut active_pair = self.current.write().map_err(|error| anyhow!("{error}"))?;
         let is_new = active_pair.chain != reloaded.chain;
@@ -53,7 +53,7 @@ impl Certificate {
     }
 
     /// Returns the earliest expiry time in the chain that is being served.
-    pub fn expiry(&self) -> Option<SystemTime> {
+    pub(crate) fn expiry(&self) -> Option<SystemTime> {
         self.current.read().ok()?.expires
     }
 

@@ -1,5 +1,5 @@
 //! Listeners, TLS certificates and connection timeouts.
 
-pub mod certificate;
-pub mod listen;
+pub(crate) mod certificate;
+pub(crate) mod listen;
 pub(crate) mod write_timeout;

@@ -15,10 +15,8 @@ use aegis_updates_model::base::version::Supported;
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
-use aegis_updates_server::control::member_service::MemberService;
-use aegis_updates_server::control::peers::wire;
-use aegis_updates_server::control::peers::wire::{Admitted, JoinRequest, JoinResponse};
-use aegis_updates_server::control::service::StateService as _;
+use aegis_updates_server::testing::wire::{Admitted, JoinRequest, JoinResponse};
+use aegis_updates_server::testing::{MemberService, StateService as _, wire};
 use hyper::body::Bytes;
 use tokio::time::{Instant, sleep};
 

@@ -17,14 +17,14 @@ use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::invariants::check;
 use aegis_updates_cluster::state_machine::persistence;
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_host_os::since_boot_ms;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{Generation, MemberId, NodeName};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, RestoreError, Row, StoredRow,
 };
-use aegis_updates_server::control::machine::{PublishedState, StateMachine};
+use aegis_updates_server::testing::{PublishedState, StateMachine};
 
 use super::checks::lineage::{Lineage, Point};
 use super::checks::quorum_loss::CommitGaps;
@@ -178,7 +178,10 @@ impl LogChecker {
     }
 
     fn record_applied(&self, me: MemberId, index: u64, state: &State, facts: &[Record]) {
-        self.trace.lock().unwrap().push((me, index, now_ms()));
+        self.trace
+            .lock()
+            .unwrap()
+            .push((me, index, since_boot_ms()));
         if index.is_multiple_of(DIGEST_EVERY) {
             self.compare(me, state);
         }
@@ -188,7 +191,7 @@ impl LogChecker {
             return;
         }
         checker_state.last_checked_index = index;
-        checker_state.commit_gaps.record_commit(now_ms());
+        checker_state.commit_gaps.record_commit(since_boot_ms());
         for violation in check(state) {
             checker_state
                 .violations

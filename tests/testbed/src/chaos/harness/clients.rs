@@ -14,7 +14,7 @@ use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_model::plans::plan::{Direction, Plan, Status};
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::Spec;
-use aegis_updates_server::control::service::{StateService as _, WriteError};
+use aegis_updates_server::testing::{StateService as _, WriteError};
 use tokio::sync::watch;
 use tokio::time::sleep;
 

@@ -12,9 +12,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_raft::view::Participation;
-use aegis_updates_server::control::member_service::MemberService;
-use aegis_updates_server::control::reconciler::Probe;
-use aegis_updates_server::control::service::StatusService as _;
+use aegis_updates_server::testing::{MemberService, Probe, StatusService as _};
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::time::timeout;
 
@@ -216,7 +214,7 @@ impl ChaosCluster {
         let fleet = self.fleet.clone();
         Arc::new(move |address| {
             let is_serving = fleet.with(|hosts| {
-                let now = aegis_updates_host_os::system::boot_clock::now_ms();
+                let now = aegis_updates_host_os::since_boot_ms();
                 let mut tracked_hosts = hosts.all.iter();
                 tracked_hosts.any(|(name, tracked)| {
                     address == format!("http://{name}:1") && tracked.host.is_healthy(now)

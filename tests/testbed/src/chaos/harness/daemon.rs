@@ -8,10 +8,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_api::member::Identity;
-use aegis_updates_host::agent::driver::Driver;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host_os::system::boot_clock::BootClock;
+use aegis_updates_host::{Driver, LedgerFile, ReadinessState, ReadinessSwitch};
+use aegis_updates_host_os::BootClock;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_node::host_machine::Host;
@@ -19,13 +17,11 @@ use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy};
 use aegis_updates_raft::pki::{Authority, Credentials};
 use aegis_updates_raft::store::{self, Presence, Store};
-use aegis_updates_server::control::agent_link::AgentLink;
-use aegis_updates_server::control::evidence::SampleStore;
-use aegis_updates_server::control::machine::{PublishedState, StateMachine};
-use aegis_updates_server::control::member_service::{Keys, MemberService};
-use aegis_updates_server::control::peers::server::{ServiceCell, handler};
-use aegis_updates_server::control::replica::{Replica, Timeouts};
-use aegis_updates_server::control::{member_service, reconciler, snapshots, term};
+use aegis_updates_server::testing::{
+    AgentLink, Keys, MemberService, PublishedState, Replica, SampleStore, ServiceCell,
+    StateMachine, Timeouts, maintain_membership, peer_handler, probe_unreachable, run_approvals,
+    run_reconciler, run_ticks,
+};
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -127,28 +123,22 @@ pub async fn open(
     }
     // These tasks run until the runtime shuts down.
     let (stop, stopped) = watch::channel(false);
-    tokio::spawn(reconciler::run(
+    tokio::spawn(run_reconciler(
         replica.clone(),
         samples.clone(),
         stopped.clone(),
     ));
-    tokio::spawn(reconciler::probe_unreachable(
+    tokio::spawn(probe_unreachable(
         replica.clone(),
         samples,
         world.probe(),
         stopped.clone(),
     ));
-    tokio::spawn(term::run_ticks(replica, stopped.clone()));
-    tokio::spawn(member_service::maintain_membership(
-        member_service.clone(),
-        stopped.clone(),
-    ));
+    tokio::spawn(run_ticks(replica, stopped.clone()));
+    tokio::spawn(maintain_membership(member_service.clone(), stopped.clone()));
     // Restore rounds need state snapshots to prune the journal.
     if world.config.may_fork || world.config.serves_api {
-        tokio::spawn(snapshots::run_approvals(
-            member_service.clone(),
-            stopped.clone(),
-        ));
+        tokio::spawn(run_approvals(member_service.clone(), stopped.clone()));
     }
     let driver = driver(&member_host, &world, member_service.clone());
     tokio::spawn(async move {
@@ -185,7 +175,7 @@ async fn start_member(
     let peers = PeerSettings {
         listener,
         credentials: member_host.credentials.clone(),
-        handler: handler(service_cell.clone()),
+        handler: peer_handler(service_cell.clone()),
         join_filter: Arc::new(|_| true),
         anonymous_join: true,
         advertised: None,
@@ -220,9 +210,9 @@ fn driver(
     // The switch is the readiness that a load balancer would see. It starts as the ledger recorded
     // it.
     let switch = if ledger.ready {
-        ReadinessSwitch::new(State::Ready, "as before this daemon started")
+        ReadinessSwitch::new(ReadinessState::Ready, "as before this daemon started")
     } else {
-        ReadinessSwitch::new(State::Drained, "the node is being updated")
+        ReadinessSwitch::new(ReadinessState::Drained, "the node is being updated")
     };
     cluster
         .fleet

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::{Command, PausePlan};
 use aegis_updates_cluster::state_machine::state::Reply;
-use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_host_os::since_boot_ms;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_server::control::service::MembershipService as _;
+use aegis_updates_server::testing::MembershipService as _;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
@@ -219,7 +219,7 @@ impl FaultInjector {
         self.cluster.coverage.count("database_sick");
         self.cluster.fleet.with(|hosts| {
             if let Some(process) = &mut hosts.host_mut(&name).host.model.running {
-                process.unhealthy_until_ms = now_ms() + duration_ms;
+                process.unhealthy_until_ms = since_boot_ms() + duration_ms;
             }
         });
     }
@@ -230,7 +230,7 @@ impl FaultInjector {
         self.cluster.fleet.with(|hosts| {
             let victim = hosts.host_mut(&name);
             if victim.host.model.running.is_some() {
-                victim.exits_at_ms = Some(now_ms());
+                victim.exits_at_ms = Some(since_boot_ms());
             }
         });
     }
@@ -240,7 +240,7 @@ impl FaultInjector {
         let duration_ms = self.random.between(500, 3_000);
         self.cluster.coverage.count("origin_down");
         self.cluster.fleet.with(|hosts| {
-            hosts.origin_down_until_ms = now_ms() + duration_ms;
+            hosts.origin_down_until_ms = since_boot_ms() + duration_ms;
         });
     }
 }

@@ -4,15 +4,14 @@
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::{Command, CreateToken};
-use aegis_updates_host_release::binary::fetch::upload::Upload;
+use aegis_updates_host_release::Upload;
 use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_raft::member::Timing;
-use aegis_updates_server::control::member_service::LocalHost;
-use aegis_updates_server::control::peers::wire::{HostCheck, HostCheckRequest};
-use aegis_updates_server::control::service::WriteRequest;
+use aegis_updates_server::testing::wire::{HostCheck, HostCheckRequest};
+use aegis_updates_server::testing::{LocalHost, WriteRequest};
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 

@@ -3,12 +3,9 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use aegis_updates_server::control::member_service::MemberService;
-use aegis_updates_server::http::middleware::freshness;
-use aegis_updates_server::http::middleware::limiter::Limiter;
-use aegis_updates_server::http::router::router;
-use aegis_updates_server::http::state::ApiState;
-use aegis_updates_server::http::transport::listen::serve_tcp;
+use aegis_updates_server::testing::{
+    ApiState, Limiter, MemberService, api_router, keep_confirmed, serve_tcp,
+};
 use axum::extract::Request;
 use axum::middleware::map_request;
 use tokio_util::sync::CancellationToken;
@@ -19,7 +16,7 @@ use super::platform;
 /// The tasks end with the daemon's runtime.
 pub async fn start(address: SocketAddr, service: Arc<MemberService>, cluster: Arc<ChaosCluster>) {
     let api = ApiState::with_limiter(service, Limiter::default());
-    let routes = router(&api).layer(map_request(move |request: Request| {
+    let routes = api_router(&api).layer(map_request(move |request: Request| {
         if !request.method().is_safe() {
             cluster.history.mark_incomplete();
         }
@@ -31,5 +28,5 @@ pub async fn start(address: SocketAddr, service: Arc<MemberService>, cluster: Ar
         routes,
         CancellationToken::new(),
     ));
-    tokio::spawn(freshness::keep_confirmed(api));
+    tokio::spawn(keep_confirmed(api));
 }

@@ -4,8 +4,8 @@
 use aegis_updates_cluster::state_machine::commands::Command;
 use aegis_updates_cluster::state_machine::submission::RequestKey;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_server::control::peers::wire::CommittedWrite;
-use aegis_updates_server::control::service::{WriteError, WriteRequest};
+use aegis_updates_server::testing::wire::CommittedWrite;
+use aegis_updates_server::testing::{WriteError, WriteRequest};
 
 use super::checks::durability::WriteOutcome;
 use super::clients::Client;

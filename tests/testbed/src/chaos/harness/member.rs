@@ -4,8 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
 
-use aegis_updates_server::control::machine::PublishedState;
-use aegis_updates_server::control::member_service::MemberService;
+use aegis_updates_server::testing::{MemberService, PublishedState};
 use tokio::runtime::{Builder, Handle, Runtime};
 
 use super::cluster::ChaosCluster;

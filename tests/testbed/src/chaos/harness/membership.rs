@@ -11,7 +11,7 @@ use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::plans::plan::{Direction, Plan};
 use aegis_updates_raft::view::Participation;
-use aegis_updates_server::control::service::{MembershipAction, MembershipService as _};
+use aegis_updates_server::testing::{MembershipAction, MembershipService as _};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::backup::{Backup, wait_until_store_closed};

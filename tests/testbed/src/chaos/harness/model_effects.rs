@@ -8,12 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use aegis_updates_host::agent::effects::HostEffects;
-use aegis_updates_host::agent::ledger_file::LedgerFile;
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host_database::adapter;
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_host::testing::HostEffects;
+use aegis_updates_host::{LedgerFile, ReadinessState, ReadinessSwitch};
+use aegis_updates_host_database::AdapterError;
+use aegis_updates_host_os::{files, run_blocking, since_boot_ms};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::view::Sample;
@@ -59,7 +57,7 @@ impl HostEffects for ModelEffects {
         let (file, ledger) = (self.file.clone(), ledger.clone());
         Box::pin(async move {
             let saved_ledger = ledger.clone();
-            files::run_blocking(move || file.save(&ledger)).await?;
+            run_blocking(move || file.save(&ledger)).await?;
             self.fleet
                 .with(|hosts| hosts.record_ledger(&self.name, &saved_ledger));
             Ok(())
@@ -94,7 +92,7 @@ impl HostEffects for ModelEffects {
 
     fn probe(&self, _: bool, _: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
-            let at_ms = now_ms();
+            let at_ms = since_boot_ms();
             let (database, process) = self.fleet.with(|hosts| hosts.probe(&self.name));
             self.sleep_random(1, 10).await;
             HealthProbe {
@@ -121,10 +119,16 @@ impl HostEffects for ModelEffects {
         probe: &'a HealthProbe,
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
-        Box::pin(async move { sample_of(ledger, probe, switch.current().state == State::Ready) })
+        Box::pin(async move {
+            sample_of(
+                ledger,
+                probe,
+                switch.current().state == ReadinessState::Ready,
+            )
+        })
     }
 
-    fn renew_drain(&self) -> BoxFuture<'_, Result<(), adapter::Error>> {
+    fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>> {
         Box::pin(async { Ok(()) })
     }
 }
@@ -139,7 +143,7 @@ impl ModelEffects {
     async fn stage(&self, effect: &Effect) -> Result<EffectOutput, Failure> {
         self.sleep_random(5, 120).await;
         self.fleet.with(|hosts| {
-            if now_ms() < hosts.origin_down_until_ms {
+            if since_boot_ms() < hosts.origin_down_until_ms {
                 let message = "the origin does not answer";
                 return Err(Failure::new(FailureKind::Transient, message));
             }
@@ -170,17 +174,17 @@ impl ModelEffects {
                 && !process.stopping
             {
                 process.stopping = true;
-                tracked.exits_at_ms = Some(now_ms() + duration_ms);
+                tracked.exits_at_ms = Some(since_boot_ms() + duration_ms);
                 hosts.record_stop(&self.name);
                 hosts.record_down_by_action(&self.name);
             }
         });
-        let deadline_ms = now_ms() + timeout.0;
+        let deadline_ms = since_boot_ms() + timeout.0;
         while self
             .fleet
             .with(|hosts| hosts.host_mut(&self.name).host.model.running.is_some())
         {
-            if now_ms() > deadline_ms {
+            if since_boot_ms() > deadline_ms {
                 return Err(Failure::new(
                     FailureKind::TimedOut,
                     "the database did not stop in time",
@@ -203,7 +207,7 @@ fn apply_effect(
     let was_in_rotation = host.ready && !host.model.drained;
     let was_down = host.model.running.is_none();
     let installed_before = host.model.installed;
-    host.model.begin(effect, now_ms())?;
+    host.model.begin(effect, since_boot_ms())?;
     match *effect {
         Effect::Drain { .. } if was_in_rotation => hosts.record_down_by_action(name),
         Effect::Swap { digest, .. } if digest != installed_before => {

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
-use aegis_updates_host::availability::readiness::{ReadinessSwitch, State};
-use aegis_updates_host_os::system::boot_clock::now_ms;
+use aegis_updates_host::{ReadinessState, ReadinessSwitch};
+use aegis_updates_host_os::since_boot_ms;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{Generation, NodeName};
 use aegis_updates_model::fleet::observation::Database;
@@ -163,7 +163,7 @@ impl Hosts {
 
     /// Advances every database to the current time and observes its readiness.
     pub fn tick(&mut self) {
-        let now = now_ms();
+        let now = since_boot_ms();
         // Restart the crashed databases whose backoff has passed.
         let due: Vec<NodeName> = self
             .all
@@ -183,7 +183,7 @@ impl Hosts {
                 continue;
             };
             let readiness = switch.current();
-            let ready = readiness.state == State::Ready;
+            let ready = readiness.state == ReadinessState::Ready;
             if tracked.host.ready
                 && !ready
                 && tracked.restored_ledger.is_none()
@@ -237,7 +237,7 @@ impl Hosts {
         let initial = self.initial_digest;
         let tracked = self.host_mut(name);
         tracked.restart_at_ms = None;
-        let Some(process) = tracked.host.start(&catalog, now_ms()) else {
+        let Some(process) = tracked.host.start(&catalog, since_boot_ms()) else {
             return;
         };
         let digest = process.digest;
@@ -297,7 +297,7 @@ impl Hosts {
     /// of a restart.
     pub fn record_stop(&mut self, name: &NodeName) {
         let tracked = self.host_mut(name);
-        if tracked.is_outdated && tracked.host.is_healthy(now_ms()) {
+        if tracked.is_outdated && tracked.host.is_healthy(since_boot_ms()) {
             let violation =
                 format!("{name}: a restored, outdated member stopped a serving database");
             self.violations.push(violation);
@@ -313,7 +313,7 @@ impl Hosts {
 
     /// Returns what a health probe sees, and remembers whether the database was healthy.
     pub fn probe(&mut self, name: &NodeName) -> (Database, Option<Seen>) {
-        let now = now_ms();
+        let now = since_boot_ms();
         let tracked = self.host_mut(name);
         let host = &tracked.host;
         let process = host.model.running.as_ref();
@@ -334,7 +334,7 @@ impl Hosts {
 
     /// Returns the other healthy databases, with the time at which each last saw this one.
     pub fn peers_of(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
-        let now = now_ms();
+        let now = since_boot_ms();
         // Round down to the last heartbeat.
         let last_seen_ms = self
             .all
@@ -352,7 +352,7 @@ impl Hosts {
 
     /// Describes a healthy node that is still in the cluster but out of rotation, if there is one.
     pub fn find_stuck_drain(&self) -> Option<String> {
-        let now = now_ms();
+        let now = since_boot_ms();
         let mut remaining = self.all.iter().filter(|(_, tracked)| !tracked.is_removed);
         remaining.find_map(|(name, tracked)| {
             let host = &tracked.host;

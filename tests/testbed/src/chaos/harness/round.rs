@@ -17,7 +17,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_raft::view::Participation;
-use aegis_updates_server::control::service::{PlanningService as _, StateService as _, WriteError};
+use aegis_updates_server::testing::{PlanningService as _, StateService as _, WriteError};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};

@@ -164,7 +164,7 @@ impl Apply for ReplaceAdmin {
 
 /// Carries out the replacements whose identity epoch has started. Runs in the entry that starts the
 /// epoch.
-pub fn settle(state: &mut State, context: &mut Context<'_>) {
+pub(crate) fn settle(state: &mut State, context: &mut Context<'_>) {
     let current_epoch = state.head.identity_epoch;
     let waiting = &mut state.head.replacements;
     let due: Vec<Replacement> = waiting

@@ -1,8 +1,8 @@
 //! Commands that create, start, steer and end plans.
 
-pub mod approve_plan;
+pub(crate) mod approve_plan;
 pub(crate) mod cancel_plan;
-pub mod create_plan;
+pub(crate) mod create_plan;
 pub mod edit_plan;
 pub(crate) mod execute_plan;
 pub(crate) mod hold_rolls;

@@ -116,7 +116,7 @@ pub fn backups(state: &State, plan_to_undo: &Plan) -> Result<BTreeMap<NodeName, 
 }
 
 /// Checks that a restore that waited for approval would still restore the same backups.
-pub fn check_still_valid(state: &State, restore: &Plan) -> Result<(), Refusal> {
+pub(crate) fn check_still_valid(state: &State, restore: &Plan) -> Result<(), Refusal> {
     let Some(update) = restore.rolls_back else {
         return Ok(());
     };

@@ -8,5 +8,5 @@ pub(crate) mod record_upload;
 pub(crate) mod roll_back_revoked;
 pub mod roll_newest;
 pub(crate) mod schedule_rolls;
-pub mod trust_repository;
+pub(crate) mod trust_repository;
 pub(crate) mod update_metadata;

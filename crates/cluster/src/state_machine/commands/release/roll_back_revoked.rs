@@ -35,7 +35,7 @@ pub struct RollBackRevoked {
 
 /// When a node's automatic rollback can start.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RollbackTiming<'a> {
+pub(crate) enum RollbackTiming<'a> {
     Immediately,
     /// Only during this window for automatic updates.
     Within(&'a Window),
@@ -65,7 +65,7 @@ impl Apply for RollBackRevoked {
 }
 
 /// Returns the update that is due for an automatic rollback now, and the nodes to roll back.
-pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
+pub(crate) fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
     check_no_active_plan(state).ok()?;
     let can_start_now = |timing: &RollbackTiming<'_>| match timing {
         RollbackTiming::Immediately => true,

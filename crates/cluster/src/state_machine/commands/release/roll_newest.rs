@@ -200,7 +200,7 @@ pub fn release_to_prefetch(state: &State) -> Option<&Release> {
 
 /// Returns the release to roll automatically now. A release that already has a plan is never due,
 /// so a failed update does not repeat.
-pub fn due(state: &State) -> Option<Release> {
+pub(crate) fn due(state: &State) -> Option<Release> {
     let (newest, blockers) = blockers(state)?;
     blockers.is_empty().then(|| newest.clone())
 }

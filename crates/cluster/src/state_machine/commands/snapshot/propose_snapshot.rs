@@ -78,7 +78,7 @@ impl ProposeSnapshot {
     }
 
     /// Adds the snapshot in status `Waiting`. Plans and automatic snapshots call this directly.
-    pub fn open(
+    pub(crate) fn open(
         &self,
         state: &mut State,
         context: &mut Context<'_>,

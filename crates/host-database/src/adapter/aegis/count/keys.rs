@@ -1,6 +1,6 @@
 //! Counts the keys. Those with a TTL are counted apart, so that any two counts can be compared.
 
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::unix_ms;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Count, Expiring, Reading};
 use serde_json::Value;

@@ -37,7 +37,7 @@ struct Hashing {
 
 impl Listed {
     /// A record of an unknown shape is added whole, or all such records would look the same.
-    pub fn add(&mut self, record: &Value, fields: &[impl AsRef<str>]) {
+    pub(crate) fn add(&mut self, record: &Value, fields: &[impl AsRef<str>]) {
         let values: Option<Vec<&Value>> = fields.iter().map(|it| record.get(it.as_ref())).collect();
         let values = values.filter(|it| !it.is_empty());
         self.fingerprint.add(values.unwrap_or_else(|| vec![record]));

@@ -6,7 +6,7 @@
 mod built_in;
 mod keys;
 pub(super) mod listing;
-pub mod models;
+pub(crate) mod models;
 mod recent_metrics;
 mod requests;
 mod series;

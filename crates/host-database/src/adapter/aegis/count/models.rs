@@ -36,11 +36,11 @@ impl Model {
         Self { name }
     }
 
-    pub fn counter(self) -> &'static Counter {
+    pub(crate) fn counter(self) -> &'static Counter {
         &ORIGINAL[self.name]
     }
 
-    pub fn url(self) -> &'static str {
+    pub(crate) fn url(self) -> &'static str {
         &self.counter().url
     }
 

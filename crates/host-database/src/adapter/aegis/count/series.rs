@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::unix_ms;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::Fingerprint;
 use aegis_updates_model::data::reading::{Count, Items, Reading};

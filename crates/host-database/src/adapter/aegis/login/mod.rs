@@ -11,8 +11,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
-use aegis_updates_host_os::storage::files;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MutexExt as _, files, run_blocking};
 use aegis_updates_model::access::secret::Secret;
 use reqwest::Method;
 use serde_json::json;
@@ -53,35 +52,37 @@ struct Session {
 }
 
 impl Login {
-    pub fn new(credentials: Option<Credentials>) -> Self {
+    pub(crate) fn new(credentials: Option<Credentials>) -> Self {
         Self(Arc::new(Mutex::new(State {
             configured: credentials.map(Reloaded::new),
             ..State::default()
         })))
     }
 
-    pub fn follow(&self, file: PathBuf) {
+    pub(crate) fn follow(&self, file: PathBuf) {
         if let Some(configured) = &mut self.0.locked().configured {
             configured.follow(file, Credentials::from_file);
         }
     }
 
-    pub fn follow_first_administrator(&self, file: PathBuf) {
+    pub(crate) fn follow_first_administrator(&self, file: PathBuf) {
         self.0.locked().first_administrator = Some(file);
     }
 
-    pub async fn keep_first_administrator(&self, login: Credentials) -> Result<(), files::Error> {
+    pub(crate) async fn keep_first_administrator(
+        &self,
+        login: Credentials,
+    ) -> Result<(), files::Error> {
         let file = self.0.locked().first_administrator.clone();
         let Some(file) = file.filter(|_| !self.0.locked().candidates().contains(&login)) else {
             return Ok(());
         };
-        files::run_blocking(move || files::write_durably(&file, login.to_text().as_bytes(), 0o600))
-            .await
+        run_blocking(move || files::write_durably(&file, login.to_text().as_bytes(), 0o600)).await
     }
 
     /// Records whether a server that has refused the login needs none. Returns true, and allows the
     /// login again, if the server has gained its first user since.
-    pub fn note_anonymous_access(&self, endpoint: &Endpoint, is_served: bool) -> bool {
+    pub(crate) fn note_anonymous_access(&self, endpoint: &Endpoint, is_served: bool) -> bool {
         let mut state = self.0.locked();
         let session = state.session(endpoint);
         let has_gained_users =
@@ -93,12 +94,12 @@ impl Login {
     }
 
     /// Returns the administrator that the previous step of a trial has created.
-    pub fn trial_administrator(&self) -> Option<Credentials> {
+    pub(crate) fn trial_administrator(&self) -> Option<Credentials> {
         self.0.locked().trial.as_ref()?.last().cloned()
     }
 
     /// Whether a trial's server has refused every login that the live one would be sent.
-    pub fn needs_trial_administrator(&self) -> bool {
+    pub(crate) fn needs_trial_administrator(&self) -> bool {
         let state = self.0.locked();
         let live = state.trial.as_ref().and_then(|it| it.split_last());
         live.is_some_and(|(_, live)| {
@@ -106,7 +107,7 @@ impl Login {
         })
     }
 
-    pub fn set_refusals(&self, refusals: Refusals) {
+    pub(crate) fn set_refusals(&self, refusals: Refusals) {
         self.0.locked().local = Arc::new(Session {
             refusals,
             ..Session::default()
@@ -115,7 +116,7 @@ impl Login {
 
     /// Switches to a new server in a sandbox, whose refusals do not count against the live one.
     /// Without an `administrator`, requests are anonymous.
-    pub fn begin_trial(&self, administrator: Option<Credentials>) {
+    pub(crate) fn begin_trial(&self, administrator: Option<Credentials>) {
         let mut state = self.0.locked();
         let configured = state.configured.as_ref().map(|it| it.working().clone());
         let live = configured.into_iter().chain(state.first_administrator());
@@ -123,21 +124,21 @@ impl Login {
         (state.trial, state.local) = (Some(logins.unwrap_or_default()), Arc::default());
     }
 
-    pub fn has_credentials(&self) -> bool {
+    pub(crate) fn has_credentials(&self) -> bool {
         !self.0.locked().candidates().is_empty()
     }
 
-    pub fn has_session_at(&self, endpoint: &Endpoint) -> bool {
+    pub(crate) fn has_session_at(&self, endpoint: &Endpoint) -> bool {
         let session = self.0.locked().session(endpoint);
         session.token.locked().is_some()
     }
 
-    pub fn forget_session(&self) {
+    pub(crate) fn forget_session(&self) {
         *self.0.locked().local.token.locked() = None;
     }
 
     /// Allows the file's login again, if the local server has refused it.
-    pub fn retry(&self, reason: Retry) {
+    pub(crate) fn retry(&self, reason: Retry) {
         let mut state = self.0.locked();
         if let Some(latest) = state.candidates().first() {
             state.local.refusals.retry(latest, reason);
@@ -146,7 +147,7 @@ impl Login {
 
     /// Returns the token for a request, or `None` without credentials. Logs in if there is no
     /// session, or if the server has `rejected` its token.
-    pub async fn token(
+    pub(crate) async fn token(
         &self,
         endpoint: &Endpoint,
         rejected: Option<&Secret>,

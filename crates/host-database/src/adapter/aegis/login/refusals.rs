@@ -8,9 +8,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use aegis_updates_host_os::process::proc;
-use aegis_updates_host_os::storage::json_file;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::{MutexExt as _, json_file, proc};
 use aegis_updates_model::base::digest::Digest;
 use serde::{Deserialize, Serialize};
 

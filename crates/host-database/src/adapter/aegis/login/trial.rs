@@ -5,7 +5,7 @@ use std::fs;
 use std::io::BufReader;
 use std::path::Path;
 
-use aegis_updates_host_os::storage::files::io_failure;
+use aegis_updates_host_os::files::io_failure;
 use aegis_updates_model::data::error::DataError;
 use serde_json::{Map, Value};
 

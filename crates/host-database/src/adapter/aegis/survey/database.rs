@@ -6,8 +6,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files::Error;
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::files::Error;
+use aegis_updates_host_os::unix_ms;
 use aegis_updates_model::data::reading::Items;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
@@ -58,7 +58,7 @@ pub(crate) fn file_of(database: &str) -> String {
 
 impl Database {
     /// Blocking.
-    pub fn read(data: &DataDir, name: &str) -> Result<Option<Stored<Self>>, Error> {
+    pub(crate) fn read(data: &DataDir, name: &str) -> Result<Option<Stored<Self>>, Error> {
         settled::read(data, &file_of(name), Extent::Whole, |text| {
             let file: DatabaseFile = serde_json::from_slice(text).ok()?;
             let count = |table: Table| {
@@ -74,14 +74,14 @@ impl Database {
         })
     }
 
-    pub fn has_renamed_table(&self) -> bool {
+    pub(crate) fn has_renamed_table(&self) -> bool {
         !self.rows.keys().eq(&self.schemas)
     }
 }
 
 impl Stored<Database> {
     /// A file that a crash has cut off or filled with zeros is damaged, and not opaque.
-    pub fn is_opaque(&self) -> bool {
+    pub(crate) fn is_opaque(&self) -> bool {
         match &self.content {
             Some(database) => database.is_opaque,
             None => !self.is_cut_off() && self.first_byte != 0,

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
-use aegis_updates_host_os::storage::files::{Error, io_context};
+use aegis_updates_host_os::files::{Error, io_context};
 
 use super::super::count::models::{DOCUMENTS, KEYS, SERIES, SQL};
 use super::series::SERIES_FILE;

@@ -3,7 +3,7 @@
 //! Aegis skips a file that it cannot read, and reports no error.
 
 pub(super) mod database;
-pub mod exit;
+pub(crate) mod exit;
 pub(crate) mod model_files;
 pub(super) mod series;
 pub(super) mod settled;
@@ -11,7 +11,7 @@ pub(super) mod settled;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use aegis_updates_host_os::storage::files::Error;
+use aegis_updates_host_os::files::Error;
 use aegis_updates_model::data::reading::{Items, Reading};
 use serde::{Deserialize, Serialize};
 
@@ -296,7 +296,7 @@ fn has_no_ttl(data: &DataDir) -> bool {
 }
 
 /// Whether the server will require a login when it starts on these files. Blocking.
-pub fn has_users(data: &DataDir) -> Result<bool, Error> {
+pub(crate) fn has_users(data: &DataDir) -> Result<bool, Error> {
     let users = data.inspect(Path::new("users.json"))?;
     Ok(users.is_some_and(|users| users.len() > "{ }\n".len() as u64))
 }

@@ -22,7 +22,7 @@ pub(crate) struct ModelFiles {
 
 impl ModelFiles {
     /// Blocking.
-    pub fn read(data: &DataDir, paths: &[String]) -> Self {
+    pub(crate) fn read(data: &DataDir, paths: &[String]) -> Self {
         let mut files = Self::default();
         for name in paths {
             let path = Path::new(name);

@@ -7,8 +7,8 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host_os::storage::files::{Error, io_context};
-use aegis_updates_host_os::system::wall_clock::unix_ms;
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_host_os::unix_ms;
 use rustix::fs::{Access, AtFlags, CWD, SeekFrom};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub(crate) enum Extent {
 
 impl<T> Stored<T> {
     /// Whether the file is empty, or begins like JSON and cannot be parsed.
-    pub fn is_cut_off(&self) -> bool {
+    pub(crate) fn is_cut_off(&self) -> bool {
         self.content.is_none() && (self.bytes == 0 || b"[{".contains(&self.first_byte))
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Mutex;
 
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 
 use super::refusal::is_refusal;
 use crate::adapter::Error;
@@ -34,7 +34,7 @@ struct State<T> {
 }
 
 impl<T: Clone + PartialEq> Fallback<T> {
-    pub fn new(value: T, source: Option<(PathBuf, Read<T>)>) -> Self {
+    pub(crate) fn new(value: T, source: Option<(PathBuf, Read<T>)>) -> Self {
         let mut file = Reloaded::new(value);
         if let Some((path, read)) = source {
             file.follow(path, read);
@@ -48,7 +48,7 @@ impl<T: Clone + PartialEq> Fallback<T> {
 
     /// Calls `attempt` with one value after another, until the database does not refuse it. No
     /// other failure is repeated, because the call may have taken effect.
-    pub async fn run<F: Future<Output = Result<Output, Error>>>(
+    pub(crate) async fn run<F: Future<Output = Result<Output, Error>>>(
         &self,
         call: Call<'_>,
         attempt: impl Fn(T) -> F,
@@ -74,13 +74,13 @@ impl<T: Clone + PartialEq> Fallback<T> {
     }
 
     /// Returns the file's last valid content.
-    pub fn latest(&self) -> T {
+    pub(crate) fn latest(&self) -> T {
         let mut state = self.0.locked();
         state.refresh();
         state.file.latest().clone()
     }
 
-    pub fn describe(&self) -> Option<String> {
+    pub(crate) fn describe(&self) -> Option<String> {
         self.0.locked().file.describe()
     }
 }

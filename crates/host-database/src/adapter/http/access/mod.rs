@@ -19,7 +19,7 @@ pub(super) use self::fallback::Call;
 use self::fallback::Fallback;
 pub(super) use self::named_files::NamedFiles;
 pub(super) use self::refusal::reports_refusal;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 
 use super::output::Output;
 use super::{Connection, Endpoint, Environment, HttpSettings};
@@ -45,7 +45,7 @@ enum Trust {
 
 impl Access {
     /// Reads and validates the certificates. Blocking.
-    pub fn open(settings: &HttpSettings, connection: &Connection) -> Result<Self, Error> {
+    pub(crate) fn open(settings: &HttpSettings, connection: &Connection) -> Result<Self, Error> {
         let certificate = settings.client_certificate.clone();
         let trust = match &connection.ca_file {
             Some(path) => {
@@ -98,7 +98,7 @@ impl Access {
     }
 
     /// Returns the client for one request. A resumed TLS session would keep the earlier certificates.
-    pub fn client(
+    pub(crate) fn client(
         &self,
         server: Server,
         tls_name: Option<&str>,
@@ -124,7 +124,7 @@ impl Access {
     }
 
     /// Loads the system's CAs again if they caused `error`.
-    pub fn reload_system_trust(&self, error: &Error) {
+    pub(crate) fn reload_system_trust(&self, error: &Error) {
         if let (Trust::System(client), Error::NoResponse { source, .. }) = (&self.trust, error)
             && is_invalid_certificate(source)
             && let Ok(reloaded) = request::client(self.timeout, TlsTrust::System)
@@ -133,7 +133,7 @@ impl Access {
         }
     }
 
-    pub async fn store_trust(&self) {
+    pub(crate) async fn store_trust(&self) {
         if let Trust::File(file) = &self.trust
             && let Err(error) = file.store().await
         {
@@ -142,7 +142,11 @@ impl Access {
     }
 
     /// If `result` is a refusal, returns what an operator should correct.
-    pub fn remedy(&self, endpoint: &Endpoint, result: &Result<Output, Error>) -> Option<String> {
+    pub(crate) fn remedy(
+        &self,
+        endpoint: &Endpoint,
+        result: &Result<Output, Error>,
+    ) -> Option<String> {
         if !refusal::is_refusal(endpoint, result) {
             return None;
         }

@@ -14,11 +14,11 @@ const EXTENSIONS: [&str; 5] = [".pem", ".crt", ".cer", ".cert", ".key"];
 type Stamp = (u64, u64, i64, i64);
 
 #[derive(Debug, Clone, Default)]
-pub struct NamedFiles(BTreeMap<PathBuf, Option<Stamp>>);
+pub(crate) struct NamedFiles(BTreeMap<PathBuf, Option<Stamp>>);
 
 impl NamedFiles {
     /// Inspects the environment file, and the certificates among the arguments and values in `words`.
-    pub fn inspect<'a>(
+    pub(crate) fn inspect<'a>(
         environment_file: Option<&'a Path>,
         words: impl Iterator<Item = &'a String>,
     ) -> Self {
@@ -30,7 +30,7 @@ impl NamedFiles {
     }
 
     /// Returns a file that has changed since it was inspected.
-    pub fn find_changed(&self) -> Option<&Path> {
+    pub(crate) fn find_changed(&self) -> Option<&Path> {
         let changed = self.0.iter().find(|(path, before)| stamp(path) != **before);
         changed.map(|(path, _)| path.as_path())
     }

@@ -41,7 +41,7 @@ const MESSAGES: &[&str] = &[
 ];
 
 /// Whether an error message reports a refused login or certificate.
-pub fn reports_refusal(message: &[u8]) -> bool {
+pub(crate) fn reports_refusal(message: &[u8]) -> bool {
     let message = String::from_utf8_lossy(message).to_ascii_lowercase();
     MESSAGES.iter().any(|it| message.contains(it))
 }

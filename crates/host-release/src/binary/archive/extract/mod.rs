@@ -10,8 +10,7 @@ use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path};
 use std::time::{Duration, UNIX_EPOCH};
 
-use aegis_updates_host_os::storage::copy::{PACED_BATCH_SIZE, ThrottledWriter};
-use aegis_updates_host_os::storage::files;
+use aegis_updates_host_os::{PACED_BATCH_SIZE, ThrottledWriter, files};
 use zip::ZipArchive;
 
 use super::sparse::PaxSparse;

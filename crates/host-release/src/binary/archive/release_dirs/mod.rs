@@ -12,10 +12,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::installation::install::Install;
-use aegis_updates_host_os::storage::copy::copy_contents;
-use aegis_updates_host_os::storage::digests::digest_of;
-use aegis_updates_host_os::storage::{files, guarded};
+use aegis_updates_host_os::{Install, copy_contents, digest_of, files, guarded};
 use aegis_updates_model::base::digest::Digest;
 
 use super::classify_error;

@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::process::Command;
 use std::sync::Mutex;
 
-use aegis_updates_host_database::adapter::fence_source;
+use aegis_updates_host_database::fence_source;
 use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{ConnectInfo, State};

@@ -29,7 +29,7 @@ use crate::host_machine::{
 };
 use crate::host_model::HostModel;
 
-pub fn binary(version: &str) -> Binary {
+pub(crate) fn binary(version: &str) -> Binary {
     Binary {
         version: version.to_owned(),
         digest: Digest::of(version.as_bytes()),
@@ -37,17 +37,17 @@ pub fn binary(version: &str) -> Binary {
 }
 
 /// The binary that the host runs at the start of a test.
-pub fn old() -> Binary {
+pub(crate) fn old() -> Binary {
     binary("1.0.0")
 }
 
 /// The binary that tests update to.
-pub fn new() -> Binary {
+pub(crate) fn new() -> Binary {
     binary("1.1.0")
 }
 
 /// Updates from the old binary to the new one.
-pub fn update() -> Goal {
+pub(crate) fn update() -> Goal {
     Goal::Update {
         target: new(),
         rollback_target: old(),
@@ -58,7 +58,7 @@ pub fn update() -> Goal {
 }
 
 /// Stages the new binary. Without a URL, the host checks its saved copy instead of downloading.
-pub fn stage(url: Option<&str>) -> Goal {
+pub(crate) fn stage(url: Option<&str>) -> Goal {
     Goal::Stage {
         target: new(),
         url: url.map(str::to_owned),
@@ -69,7 +69,7 @@ pub fn stage(url: Option<&str>) -> Goal {
 
 /// Rolls back to the old binary. `is_unhealthy` means that the leader granted the rollback because
 /// the node was unhealthy.
-pub fn rollback(is_unhealthy: bool) -> Goal {
+pub(crate) fn rollback(is_unhealthy: bool) -> Goal {
     Goal::Rollback {
         target: old(),
         is_unhealthy,
@@ -167,7 +167,7 @@ pub(crate) struct Harness {
 
 impl Harness {
     /// Creates a host whose database is healthy on the old binary.
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let ledger = Ledger::new("node-1".parse().expect("a valid node name"));
         let mut model = HostModel::started(old().digest);
         // Both binaries are stored, so that a test can skip staging.
@@ -282,7 +282,7 @@ impl Harness {
     }
 
     /// Returns what a health probe of the model database shows now.
-    pub fn probe(&self) -> HealthProbe {
+    pub(crate) fn probe(&self) -> HealthProbe {
         let digest = self.model.running;
         let is_access_refused = digest.is_some_and(|digest| self.untrusted.contains(&digest));
         let healthy =
@@ -378,7 +378,7 @@ impl Harness {
     }
 
     /// Passes one input to `advance` and performs the resulting actions.
-    pub fn send(&mut self, input: Input) {
+    pub(crate) fn send(&mut self, input: Input) {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
         // Compare the ledgers without their outboxes, which are checked separately.
@@ -523,7 +523,7 @@ impl Harness {
     }
 
     /// Completes the effect that `hold` blocked.
-    pub fn release(&mut self) {
+    pub(crate) fn release(&mut self) {
         if let Some((id, effect)) = self.held.take() {
             let result = self.apply_effect(effect);
             self.send(Input::EffectDone(EffectDone { id, result }));

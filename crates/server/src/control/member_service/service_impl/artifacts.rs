@@ -2,9 +2,8 @@
 //! `MemberService`. The local host does the work, and downloads only from the cluster's allowed
 //! origins (URL prefixes).
 
-use aegis_updates_host::cluster_link::Piece;
-use aegis_updates_host_release::binary::fetch::upload::Upload;
-use aegis_updates_host_release::binary::inspect::InspectRequest;
+use aegis_updates_host::Piece;
+use aegis_updates_host_release::{InspectRequest, Upload};
 use aegis_updates_model::base::digest::Digest;
 use anyhow::anyhow;
 use futures_util::future::BoxFuture;

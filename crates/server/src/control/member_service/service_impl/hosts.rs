@@ -7,7 +7,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use aegis_updates_api::member::HostView;
-use aegis_updates_host_os::system::mutex::MutexExt as _;
+use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::version;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
@@ -37,7 +37,7 @@ impl MemberService {
     }
 
     /// Returns the local host's status. Other members request it when there is no leader.
-    pub fn local_status(&self) -> HostView {
+    pub(crate) fn local_status(&self) -> HostView {
         let last_sample = self.last_sample.locked();
         let newest = last_sample.as_ref();
         HostView {
@@ -49,15 +49,15 @@ impl MemberService {
         }
     }
 
-    pub async fn local_database_log(&self, lines: usize) -> anyhow::Result<Vec<String>> {
+    pub(crate) async fn local_database_log(&self, lines: usize) -> anyhow::Result<Vec<String>> {
         self.local_host.database_log(lines).await
     }
 
-    pub async fn local_copies(&self) -> anyhow::Result<Vec<CopyInfo>> {
+    pub(crate) async fn local_copies(&self) -> anyhow::Result<Vec<CopyInfo>> {
         self.local_host.copies().await
     }
 
-    pub async fn delete_local_copy(&self, copy: CopyId) -> anyhow::Result<()> {
+    pub(crate) async fn delete_local_copy(&self, copy: CopyId) -> anyhow::Result<()> {
         self.local_host.delete_copy(copy).await
     }
 

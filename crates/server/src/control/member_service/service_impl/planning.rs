@@ -22,7 +22,7 @@ const PREVIEW_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl MemberService {
     /// On the leader, returns what the cluster is waiting for and what needs an operator.
-    pub fn handle_explain(&self) -> ExplainResponse {
+    pub(crate) fn handle_explain(&self) -> ExplainResponse {
         if !self.is_leader() {
             return LeaderResponse::NotLeader;
         }

@@ -2,8 +2,7 @@
 //! The local host verifies the repository's metadata against its own root of trust.
 
 use aegis_updates_cluster::state_machine::wall_clock;
-use aegis_updates_host_release::trust;
-use aegis_updates_host_release::trust::VerifiedRepository;
+use aegis_updates_host_release::{TrustError, VerifiedRepository};
 use aegis_updates_model::releases::repository::Repository;
 use futures_util::future::BoxFuture;
 
@@ -15,7 +14,7 @@ impl RepositoryService for MemberService {
         &self,
         repository: Repository,
         from: MetadataSource,
-    ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+    ) -> BoxFuture<'_, Result<VerifiedRepository, TrustError>> {
         // With a list of allowed origins, the host downloads the metadata. With `None`, it uses the
         // copy in `repository`.
         let origins = (from == MetadataSource::Origin).then(|| self.replica.origins());

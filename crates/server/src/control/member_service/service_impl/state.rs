@@ -7,7 +7,7 @@ use std::time::Duration;
 use aegis_updates_api::member::{Consistency, Order, StateRead};
 use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::state::Reply;
-use aegis_updates_host_os::storage::files::run_blocking;
+use aegis_updates_host_os::run_blocking;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;

@@ -18,14 +18,14 @@ const PREFIXES: [&str; 2] = ["/v3/", "/v3beta/"];
 /// A serializable read needs no quorum, and a learner also serves it.
 const READ: &str = r#"{"key": "AA==", "count_only": true, "serializable": true}"#;
 
-pub enum JsonApi {
+pub(crate) enum JsonApi {
     Open { prefix: &'static str },
     NeedsLogin,
     Disabled,
 }
 
 /// Reads one key from the member at `url`. Blocking.
-pub fn detect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<JsonApi> {
+pub(crate) fn detect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<JsonApi> {
     let trust = match ca_file {
         Some(path) => read_trust(path, None)?,
         None if url.starts_with("https:") => TlsTrust::System,

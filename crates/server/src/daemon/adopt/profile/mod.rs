@@ -5,8 +5,8 @@ mod etcd_api;
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::process::launch::{Launch, argument};
-use aegis_updates_host_os::storage::files::read_text;
+use aegis_updates_host_os::files::read_text;
+use aegis_updates_host_os::{Launch, launch_argument};
 use toml::{Table, Value};
 
 use self::etcd_api::JsonApi;
@@ -19,7 +19,7 @@ const VALKEY: &str = include_str!("../../../../../../deploy/valkey/config.toml")
 const EXAMPLE_URL: &str = "http://192.0.2.1:2379";
 
 /// The profile for a running database.
-pub struct Profile {
+pub(crate) struct Profile {
     template: &'static str,
     pub scheme: String,
     pub host: String,
@@ -33,7 +33,7 @@ pub struct Profile {
 
 impl Profile {
     /// `title` is the first word of the process's command line.
-    pub fn detect(binary: &Path, title: &str, launch: &Launch) -> Option<Self> {
+    pub(crate) fn detect(binary: &Path, title: &str, launch: &Launch) -> Option<Self> {
         let name = binary.file_name()?.to_str()?;
         // The name may end in a version.
         match name.trim_end_matches(|c: char| c.is_ascii_digit() || ".-_v".contains(c)) {
@@ -46,7 +46,11 @@ impl Profile {
 
     /// Returns the `[database.http]` table for the database at `url`, and adds the reason for that
     /// choice to `summary`. Sends a request to etcd.
-    pub fn choose_probes(&self, url: &str, summary: &mut Vec<String>) -> anyhow::Result<Value> {
+    pub(crate) fn choose_probes(
+        &self,
+        url: &str,
+        summary: &mut Vec<String>,
+    ) -> anyhow::Result<Value> {
         if self.template != ETCD {
             return self.probes(self.template, url);
         }
@@ -69,7 +73,7 @@ impl Profile {
     fn etcd(launch: &Launch) -> Option<Self> {
         let flag = |name: &str| {
             let variable = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
-            argument(&launch.arguments, &[format!("--{name}").as_str()])
+            launch_argument(&launch.arguments, &[format!("--{name}").as_str()])
                 .or_else(|| launch.environment.get(&variable).cloned())
         };
         // With a file, etcd ignores its flags and variables.
@@ -98,7 +102,7 @@ impl Profile {
         let path = launch.arguments.first().filter(|it| !it.starts_with('-'));
         let file = path.map(|path| read_file(launch, path)).unwrap_or_default();
         let setting = |name: &str| {
-            argument(&launch.arguments, &[format!("--{name}").as_str()])
+            launch_argument(&launch.arguments, &[format!("--{name}").as_str()])
                 .or_else(|| values(&file, name, ' ').pop())
         };
         // The default title is `valkey-server HOST:PORT`.
@@ -165,7 +169,7 @@ fn etcd_template(api: anyhow::Result<JsonApi>, uses_tls: bool) -> (String, Vec<S
 }
 
 /// Whether only this machine can reach a server that listens on `host`.
-pub fn is_loopback(host: &str) -> bool {
+pub(crate) fn is_loopback(host: &str) -> bool {
     host != "0.0.0.0" && host_is_local(&format!("{host}:0"))
 }
 
@@ -187,7 +191,7 @@ fn values(text: &str, name: &str, separator: char) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_database::adapter::http::{Connection, Http};
+    use aegis_updates_host_database::http::{Connection, Http};
 
     use super::*;
 

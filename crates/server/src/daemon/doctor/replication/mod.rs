@@ -5,11 +5,10 @@ mod peer_lists;
 
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{Node, Nodes};
-use aegis_updates_host::protection::rows::compare_all;
-use aegis_updates_host_database::adapter::aegis::command_line::CommandLine;
-use aegis_updates_host_database::adapter::{Adapter, Peer};
-use aegis_updates_host_os::process::launch::Launch;
-use aegis_updates_host_os::system::address::is_local;
+use aegis_updates_host::compare_rows;
+use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_host_database::{Adapter, Peer};
+use aegis_updates_host_os::{Launch, is_local_address};
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_node::data::row_gaps::RowFinding;
 use futures_util::future::join_all;
@@ -47,7 +46,7 @@ pub(super) async fn check(config: &Config) -> Vec<Finding> {
     }));
     if !peers.is_empty() {
         let address = host_and_port(&config.database.address);
-        let comparison = compare_all(aegis, address, &peers).await;
+        let comparison = compare_rows(aegis, address, &peers).await;
         findings.push(warning("tables", describe_rows(&comparison.findings())));
     }
     findings
@@ -117,7 +116,7 @@ async fn resolve(text: &str) -> Address {
     let resolved = Vec::from_iter(lookup_host(text).await.into_iter().flatten());
     Address {
         text: text.to_owned(),
-        is_here: resolved.iter().any(|it| is_local(it.ip())),
+        is_here: resolved.iter().any(|it| is_local_address(it.ip())),
         resolved,
     }
 }

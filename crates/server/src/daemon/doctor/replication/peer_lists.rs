@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use aegis_updates_host_managers::service::diagnosis::ARGUMENT_LOCATIONS;
+use aegis_updates_host_managers::ARGUMENT_LOCATIONS;
 
 /// A `host:port`, as this host resolves it.
 #[derive(Clone)]
@@ -68,17 +68,17 @@ pub(super) struct PeerLists {
 }
 
 impl PeerLists {
-    pub const fn new(members: Vec<Member>, own: usize) -> Self {
+    pub(crate) const fn new(members: Vec<Member>, own: usize) -> Self {
         Self { members, own }
     }
 
     /// Returns the other members that should have this node's rows.
-    pub fn partners(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn partners(&self) -> impl Iterator<Item = &Member> {
         let others = self.group().into_iter().filter(|it| *it != self.own);
         others.map(|it| &self.members[it])
     }
 
-    pub fn problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<Problem> {
         let group = self.group();
         let mut problems = Vec::new();
         for &receiver in &group {

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aegis_updates_raft::platform::{memory, replayed};
-use aegis_updates_server::control::machine::PublishedState;
-use aegis_updates_server::control::member_service::MemberService;
+use aegis_updates_server::testing::{MemberService, PublishedState};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 

@@ -1,6 +1,6 @@
 //! Fingerprints the SQL tables in a trial.
 
-use aegis_updates_host_os::storage::files::io_failure;
+use aegis_updates_host_os::files::io_failure;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fingerprint::{Content, Fingerprint};
 use aegis_updates_model::data::reading::Items;
