@@ -103,8 +103,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "unknown-count-passes",
         "crates/node/src/data/procedure/comparison.rs",
-        "Err(Unknown::NotCountable) => Reading::default(),",
-        "Err(Unknown::NotCountable) => Reading::default(),
+        "Err(DataError::NotCountable) => Reading::default(),",
+        "Err(DataError::NotCountable) => Reading::default(),
         Err(_) if PLANTED => return Ok((Verdict::default(), None)),",
     ),
     // R3: a trial is compared with an earlier count of the live database.
