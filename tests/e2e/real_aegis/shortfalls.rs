@@ -16,6 +16,7 @@ use super::traffic::Model;
 use super::{CONVERTED, NEW, OLD, prebuilt_server, seed};
 use crate::data_loss::{FAILED, NEEDS_OPERATOR, assert_output};
 use crate::rounds::data::processes;
+use crate::rounds::data::releases::with_hook;
 
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 /// A value that only the renamed table holds.
@@ -106,7 +107,10 @@ async fn points_that_age_out_are_no_loss() {
             .unwrap();
         node.client.post("timeseries/write", point).await.unwrap();
     }
-    assert_output(&roll(&node, "").await, 0, &["which expired"]);
+    // A point is sure to expire between the two counts only if the restart takes a second.
+    let binary = fs::read(prebuilt_server(NEW).path).unwrap();
+    let rolled = node.roll("slow", &with_hook(&binary, "sleep 1"), "").await;
+    assert_output(&rolled, 0, &["which expired"]);
     assert_no_alarm(&node, NEW).await;
 }
 
