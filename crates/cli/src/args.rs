@@ -71,7 +71,8 @@ pub enum Verb {
     /// cluster. The database is not restarted.
     ///
     /// Without --set-up, `adopt` only writes the configuration. The node then stays observe-only
-    /// until `node arm`, and a repeated run only offers to add a missing login.
+    /// until `node arm`. A repeated run changes nothing, but offers to add the database login if none
+    /// is configured.
     Adopt {
         /// Configuration file to write
         #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
@@ -82,7 +83,7 @@ pub enum Verb {
         /// Node name [default: the database's --node-id or --node-name, or the host name]
         #[arg(long)]
         name: Option<String>,
-        /// Also check the host, start the daemons, and form and arm a cluster
+        /// Also check the host, start the daemons, form a cluster and enable updates
         ///
         /// Shows the steps and asks once. The cluster accepts only uploaded releases. In a terminal,
         /// prints a join token for each other host that the database's peers run on. Nodes that share

@@ -66,8 +66,8 @@ pub(crate) struct StrategyArgs {
     allow_downtime: bool,
     /// Proceed even if the settings or binary changed outside aegis-updates
     ///
-    /// The restart applies edits of the unit or the ecosystem file. A rollback keeps them, unless a
-    /// node under PM2 fails before clients reach it.
+    /// The restart applies edits of the unit or the ecosystem file. A rollback keeps these edits.
+    /// Under PM2, they are reverted if the node fails before it serves clients.
     #[arg(long)]
     allow_drift: bool,
     /// Have each database write a backup before the first node is drained
