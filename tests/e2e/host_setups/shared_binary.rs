@@ -158,7 +158,7 @@ fn removed_node_is_named_by_doctor_and_set_up() {
             cat said; grep -q 'c was removed' said
         }
         is_refused; systemctl stop aegis-updates@c; is_refused
-        aegis-updates --yes adopt --set-up --port 9090 --port 9091"#,
+        aegis-updates --yes adopt --set-up --port 9090"#,
     );
 }
 

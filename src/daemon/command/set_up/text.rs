@@ -56,7 +56,7 @@ pub(crate) fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Ro
         );
     }
     if nodes.len() > 1 && adoption.left_out.is_empty() {
-        text += "To include only some of them, run this command with `--port PORT` for each.\n";
+        text += "To include only some of them, run this command once for each, with `--port PORT`.\n";
     }
     text += "This command restarts no database, and skips what is already done. It will:\n\
         - check the host, and write the configuration and any database login to /etc/aegis-updates\n";
@@ -144,7 +144,7 @@ pub(crate) fn on_loopback(generated: &GeneratedConfig) -> String {
 pub(crate) fn removed(node: &NodeName) -> String {
     format!(
         "{node} was removed from the cluster, and `--set-up` does not add it again. To rejoin or retire it, follow the \
-         steps that `aegis-updates doctor` prints. To set up only other nodes, add `--port PORT` for each"
+         steps that `aegis-updates doctor` prints. To set up another node, add its `--port PORT`"
     )
 }
 
