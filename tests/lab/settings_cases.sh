@@ -140,6 +140,12 @@ fails_live() { # PORT NODE ARGUMENT…
     check within 30 serves "$OLD" "$1"
     check not has_variable 'FAILS_LIVE=.*' "$1"
     check is_quarantine_empty
+    # systemd keeps the edit, so the node was still down after the plan had stopped recording its peers' writes.
+    if ! uses_pm2; then
+        run 0 aegis-updates status
+        check prints "$2 may have lost data: some replicated writes"
+        run 0 aegis-updates --yes node acknowledge-loss "$2" --reason expected
+    fi
     check is_ok
 }
 

@@ -59,6 +59,7 @@ roll_with_signals() { # SIGNALS [FLAG]…
     strace -f -e trace=none -e signal=INT,TERM,QUIT -o signals -p "$(pgrep -x aegis-server)" &
     roll 1.1.0 "${@:2}" 2>&1 | tee said
     serves 1.1.0
+    cat signals
     [ "$(grep -oP -- '--- \KSIG\w+' signals | paste -sd' ')" = "$1" ]
 }
 
