@@ -28,7 +28,7 @@ impl BootClock {
 
     /// Uses a fixed boot ID, so that a replayed run is the same on every host.
     #[cfg(feature = "replay")]
-    pub(crate) fn read() -> io::Result<Self> {
+    pub fn read() -> io::Result<Self> {
         Ok(Self(Digest::of(b"replayed")))
     }
 
