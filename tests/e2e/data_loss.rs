@@ -174,6 +174,11 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
     ];
     let paused = roll(&cluster, "1.1.0", "loses-documents", &flags).await;
     assert_output(&paused, NEEDS_OPERATOR, &["data is missing"]);
+    // A plan with a failed node would pause again, so resuming it is not suggested.
+    let next = &cluster.get("/status/p-1").await["plan"]["next"];
+    assert_eq!(next[0], "explain p-1", "{next}");
+    let explained = run_cli(&cluster, "n1", &["explain", "p-1"]).await;
+    assert_output(&explained, 0, &["node retry n2"]);
     assert_output(
         &run_cli(&cluster, "n1", &["--yes", "plan", "cancel", "p-1"]).await,
         0,

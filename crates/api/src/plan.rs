@@ -443,6 +443,8 @@ fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
 /// Suggests the commands that an operator can run next, given the plan's status.
 fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     let id = plan.id;
+    let mut statuses = plan.nodes.values().map(|node| &node.status);
+    let has_failed_node = statuses.any(|status| matches!(status, progress::Status::Failed { .. }));
     let commands: &[&str] = match &plan.status {
         plan::Status::Pending if check_pending_plan(state, plan).is_err() => {
             &["explain ID", "plan cancel ID"]
@@ -472,6 +474,10 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
             "plan resume ID --rollback",
             "plan cancel ID",
         ],
+        // Resuming would pause the plan again. `explain` names the node to retry.
+        plan::Status::Paused { .. } if has_failed_node => {
+            &["explain ID", "rollback ID", "plan cancel ID"]
+        }
         plan::Status::Paused { .. } => &["plan resume ID", "rollback ID", "plan cancel ID"],
         plan::Status::Completed
         | plan::Status::Failed
