@@ -163,7 +163,8 @@ impl fmt::Display for Error {
         match self {
             Self::Unreadable { path, why } => write!(
                 f,
-                "failed to read the configuration {}: {why}. Run `aegis-updates adopt` to create one, or start from `aegis-updates config example`",
+                "failed to read the configuration {}: {why}. If it is elsewhere, add `--config FILE`. \
+                 To create one, run `aegis-updates adopt`, or start from `aegis-updates config example`",
                 path.display()
             ),
             Self::Malformed { source, why } => write!(f, "{source}: {why}"),
