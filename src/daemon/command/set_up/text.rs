@@ -56,7 +56,8 @@ pub(crate) fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Ro
         );
     }
     if nodes.len() > 1 && adoption.left_out.is_empty() {
-        text += "To include only some of them, run this command once for each, with `--port PORT`.\n";
+        text +=
+            "To include only some of them, run this command once for each, with `--port PORT`.\n";
     }
     text += "This command restarts no database, and skips what is already done. It will:\n\
         - check the host, and write the configuration and any database login to /etc/aegis-updates\n";
