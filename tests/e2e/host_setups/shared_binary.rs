@@ -158,7 +158,8 @@ fn removed_node_is_named_by_doctor_and_set_up() {
             cat said; grep -q 'c was removed' said
         }
         is_refused; systemctl stop aegis-updates@c; is_refused
-        aegis-updates --yes adopt --set-up --port 9090"#,
+        systemctl stop aegis-updates@c; aegis-updates --yes node leave --config /etc/aegis-updates/c.toml
+        aegis-updates --yes adopt --set-up; within 30 status_has '^OK 3 nodes'"#,
     );
 }
 

@@ -144,8 +144,8 @@ pub(crate) fn on_loopback(generated: &GeneratedConfig) -> String {
 
 pub(crate) fn removed(node: &NodeName) -> String {
     format!(
-        "{node} was removed from the cluster, and `--set-up` does not add it again. To rejoin or retire it, follow the \
-         steps that `aegis-updates doctor` prints. To set up another node, add its `--port PORT`"
+        "{node} was removed from the cluster, and `--set-up` does not add it again. First rejoin or retire it, with \
+         the steps that `aegis-updates doctor` prints"
     )
 }
 
