@@ -2,13 +2,14 @@
 //! running a command inside the same sandbox. All functions block.
 
 use std::os::unix::fs::MetadataExt as _;
-use std::os::unix::process::CommandExt as _;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use aegis_updates_host_managers::systemd::drop_in_command;
 use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::{files, shell_quote};
+use rustix::process::Signal;
 
 use crate::config::{Config, DEFAULT_PATH};
 
@@ -249,7 +250,12 @@ fn required_settings(config: &Config, instance: Option<&str>) -> Vec<String> {
 fn systemctl(arguments: &[&str]) -> Option<String> {
     // In its own process group, Ctrl-C does not make it fail as if the unit were at fault.
     let mut command = Command::new("systemctl");
-    let output = command.args(arguments).process_group(0).output().ok()?;
+    command.args(arguments).process_group(0);
+    let mut output = command.output().ok()?;
+    // Ctrl-C can still reach the new process before it has left this group.
+    if output.status.signal() == Some(Signal::INT.as_raw()) {
+        output = command.output().ok()?;
+    }
     output
         .status
         .success()
