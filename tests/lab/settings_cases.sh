@@ -142,6 +142,9 @@ fails_live() { # PORT NODE ARGUMENT…
     check is_quarantine_empty
     # systemd keeps the edit, so the node was still down after the plan had stopped recording its peers' writes.
     if ! uses_pm2; then
+        # The daemon reports the outage again when it ends, which would undo an earlier acknowledgement.
+        check within 30 has_watch_ended "$2"
+        check within 75 is_serving "$2"
         run 0 aegis-updates status
         check prints "$2 may have lost data: some replicated writes"
         run 0 aegis-updates --yes node acknowledge-loss "$2" --reason expected

@@ -111,5 +111,7 @@ refused() { # PATTERN ARGUMENT…
 
 has_argument() { grep -qzxe "$1" "/proc/$(pid_of "$2")/cmdline"; }
 has_started() { [ "$(grep -cE 'Starting Aegis Server|error while loading' "/opt/${NAMES[$2]}/log")" = "$1" ]; }
+has_watch_ended() { find "/var/lib/aegis-updates-$1" -name standby.json > records && [ ! -s records ]; }
+is_serving() { aegis-updates status | grep -E "^ +$1 +[0-9.]+ +serving"; }
 is_quarantine_empty() { aegis-updates release quarantine -o json | jq -e '.releases == []' > /dev/null; }
 is_ok() { within 75 aegis-updates status --check || { aegis-updates status; return 1; }; }
