@@ -245,6 +245,14 @@ fn advice_allows_a_downgrade_of_nodes_that_are_down() {
     );
 }
 
+/// In this seed, the rollback of a crashing node ends before the leader receives a healthy sample.
+#[test]
+fn rollback_is_not_failed_for_the_outage_that_it_ended() {
+    let world = simulate(818, false);
+    let oracle = &world.oracle;
+    assert!(!oracle.has_violation(), "{:?}", oracle.violation());
+}
+
 /// In this seed, a plan is rolled back after it has drained a node that lacks data, and before the restart.
 #[test]
 fn rollback_does_not_wait_for_a_node_with_missing_data() {

@@ -107,6 +107,9 @@ pub(crate) fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Opt
 
 /// Fails an updated node that has been unhealthy for longer than `health_grace` while its plan is
 /// active.
+///
+/// Samples do not travel through the log, so the newest one can be older than the host's result. It
+/// then describes the outage that the plan has just ended, and is ignored.
 fn fail_if_unhealthy(
     state: &State,
     view: &ClusterView,
@@ -118,6 +121,7 @@ fn fail_if_unhealthy(
     let grace = plan.strategy.deadlines.health_grace;
     let unhealthy_duration = match host.fresh_sample() {
         None => None,
+        Some(sample) if sample.generation < node.generation || sample.step.is_some() => None,
         Some(sample) => host.unhealthy_for.filter(|_| !sample.is_health_unknown),
     };
     let unhealthy_duration = unhealthy_duration.filter(|duration| *duration > grace)?;

@@ -7,12 +7,13 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::base::ids::{Generation, PlanId};
 use aegis_updates_model::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::{Goal, Permit, PermitKind};
 use aegis_updates_model::fleet::node::ReportedResult;
 use aegis_updates_model::fleet::observation::IntentResult;
+use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::plan::{Direction, Status as Plan};
 use aegis_updates_model::plans::progress::{Status, Step};
@@ -250,6 +251,30 @@ fn only_updated_nodes_fail_for_staying_unhealthy() {
     assert_eq!(failed_node(&updated), expected);
     updated.begin_rollback();
     assert_eq!(failed_node(&updated), None);
+}
+
+#[test]
+fn sample_from_before_the_result_does_not_fail_a_repaired_node() {
+    let earlier = Generation::default();
+    let current = earlier.next();
+    for (generation, step, is_failed) in [
+        (earlier, None, false),
+        (current, Some(Step::Restarting), false),
+        (current, None, true),
+    ] {
+        let mut fixture = Fixture::with_nodes(3);
+        fixture.mark_updated([2]);
+        fixture.node(2).generation = current;
+        fixture.set_unhealthy(2, 600_000);
+        let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+            panic!("the host should have a recent sample");
+        };
+        let sample = std::sync::Arc::make_mut(sample);
+        sample.generation = generation;
+        sample.step = step;
+        let failed = failed_node(&fixture);
+        assert_eq!(failed.is_some(), is_failed, "{generation}, {step:?}");
+    }
 }
 
 #[test]
