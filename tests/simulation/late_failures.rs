@@ -222,9 +222,14 @@ fn reach_moment(world: &mut World, case: &mut Case) -> Result<(), Violation> {
         Moment::Canary | Moment::FailingStatements => wait_until(world, "the pause", is_paused)?,
         Moment::LossOnAnotherNode | Moment::OperatorPauseAfterLoss => {
             let other = (case.victim + 1) % world.members.len();
-            store_secret(world, other);
-            // The host must have seen the vault in use.
-            world.catch_up(world.members[other].id);
+            // The host must have seen the vault in use, and a client can delete the secret meanwhile.
+            loop {
+                store_secret(world, other);
+                world.catch_up(world.members[other].id);
+                if !world.members[other].host.data.memory[VAULT].is_empty() {
+                    break;
+                }
+            }
             crash(world, other);
             wait_until(world, "the loss", is_paused)?;
             world.run_until(5_000, |_| false);
@@ -276,6 +281,16 @@ fn fail(world: &mut World, case: &mut Case, random: &mut Random) -> Result<(), V
         }
     }
     Ok(())
+}
+
+/// In these seeds, the rollback itself restores a torn file, a client empties the vault before its crash,
+/// and a rollback is refused once for each model.
+#[test]
+fn rare_cases_pass() {
+    for seed in [1_831, 1_250, 2_668] {
+        let oracle = simulate(seed, false).oracle;
+        assert!(!oracle.has_violation(), "{seed}: {:?}", oracle.violation());
+    }
 }
 
 impl Case {

@@ -142,6 +142,20 @@ fn rare_recoveries_lose_no_data() {
     }
 }
 
+/// In these seeds, a forward jump after a setback extends a hold, a setback moves the time of a
+/// revocation, and an update is rolled back while a node that has rejoined is in another plan.
+#[test]
+fn rare_corrections_and_rejoins_pass() {
+    let cases: [(Simulate, u64); 3] = [
+        (simulate, 1190),
+        (primary_recovery::simulate, 309),
+        (member_recovery::simulate, 524),
+    ];
+    for (simulate, seed) in cases {
+        assert_eq!(run(simulate, seed, false).failure, None);
+    }
+}
+
 #[test]
 fn recovery_with_quorum() {
     run_seeds(quorum_recovery::simulate, " --quorum");

@@ -78,7 +78,11 @@ fn check_rollback(world: &mut World, case: &Case) -> Result<(), Violation> {
         ))?;
         type_command(world, &help.command)?;
         // The crashes have ended, so the node must not have time to recover.
-        if world.run_until(20_000, |it| is_back(it, case)) {
+        world.run_until(5_000, |it| is_back(it, case));
+        world.run_until(15_000, |it| {
+            is_back(it, case) || it.oracle.state.active_plan().is_none()
+        });
+        if is_back(world, case) {
             return check_secrets(world, case);
         }
     }
@@ -122,6 +126,12 @@ fn check_torn_file(world: &mut World, case: &Case, model: &'static str) -> Resul
     require(is_reported, "R24", || {
         format!("the loss of {model} is not reported")
     })?;
+    let is_restored =
+        |it: &World| has_torn_rows(it.members[case.victim].host.data.memory.get(model), case);
+    // A rollback restores the model if the previous binary cannot read it.
+    if is_restored(world) {
+        return Ok(());
+    }
     wait_until(world, "the end of a rollback", |it| {
         let active = it.oracle.state.active_plan();
         active.is_none_or(|plan| plan.status.is_rolling_forward() && !plan.is_rollback_plan())
@@ -133,8 +143,6 @@ fn check_torn_file(world: &mut World, case: &Case, model: &'static str) -> Resul
     let steps = help.into_iter().flatten();
     for step in steps.filter(|it| it.when.starts_with("to restore")) {
         type_command(world, &step.command)?;
-        let is_restored =
-            |it: &World| has_torn_rows(it.members[case.victim].host.data.memory.get(model), case);
         if step.command.contains("--restore-copy") && world.run_until(90_000, is_restored) {
             return Ok(());
         }

@@ -40,9 +40,13 @@ pub fn check_plan_outcome(state: &State, plan: &Plan) -> Result<(), String> {
                     .rollback_target
                     .as_ref()
                     .is_some_and(|previous| previous.digest != target.digest);
+                // A node that has rejoined and is busy in another plan is listed only after the end.
+                let is_skipped = matches!(progress.status, progress::Status::Skipped { .. });
+                let is_listed_late = is_skipped && state.active_plan_of(name).is_some();
                 // `permitted` is set once the plan was allowed to disrupt the node.
                 if binary_differs
                     && progress.permitted
+                    && !is_listed_late
                     && node.database.digest == Some(target.digest)
                 {
                     return Err(format!(

@@ -12,6 +12,7 @@ use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId, ScopeName, SnapshotId};
+use aegis_updates_model::base::limits::CLOCK_SKEW_MAX;
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::Status;
@@ -27,6 +28,8 @@ use crate::simulation::oracle::Step;
 pub struct CommandHistory {
     /// The wall time at which each hold expires, by owner.
     pub holds: BTreeMap<String, u64>,
+    /// The wall time of the previous entry, if the newest correction of the clock has set it back.
+    pub set_back_wall_ms: Option<u64>,
     /// The gates (safety checks) that operators have overridden, by plan.
     pub overridden: BTreeSet<(PlanId, Gate)>,
     /// Plans that have had a grant.
@@ -90,9 +93,15 @@ impl CommandHistory {
     /// had expired stay expired here, whatever the state says.
     pub fn record_clock_correction(&mut self, step: &Step<'_>) {
         let first_fact = step.facts.first().map(|record| &record.fact);
-        let Some(&Fact::ClockCorrected { from_wall_ms, .. }) = first_fact else {
-            return;
+        let Some(&Fact::ClockCorrected {
+            from_wall_ms,
+            to_wall_ms,
+        }) = first_fact
+        else {
+            return self.record_partial_correction(step);
         };
+        self.set_back_wall_ms =
+            (to_wall_ms < from_wall_ms).then_some(step.after.head.clock.wall_ms);
         let correct = |until_ms: &mut u64, stored_ms: Option<u64>| {
             if *until_ms <= from_wall_ms {
                 *until_ms = 0;
@@ -107,6 +116,26 @@ impl CommandHistory {
         for (id, holder) in &mut self.tokens {
             let stored_ms = step.after.tokens.get(id).map(|token| token.expires_wall_ms);
             correct(&mut holder.until_wall_ms, stored_ms);
+        }
+    }
+
+    /// After a setback, a forward jump may be a partial correction. It can extend an active hold by at
+    /// most its length.
+    fn record_partial_correction(&mut self, step: &Step<'_>) {
+        let Some(previous_ms) = self.set_back_wall_ms else {
+            return;
+        };
+        let wall_ms = step.after.head.clock.wall_ms;
+        self.set_back_wall_ms = Some(wall_ms);
+        let jump_ms = wall_ms.saturating_sub(previous_ms);
+        if jump_ms <= CLOCK_SKEW_MAX.0 {
+            return;
+        }
+        for (owner, until_ms) in &mut self.holds {
+            let hold = step.after.head.holds.get(&format!("token {owner}"));
+            if let Some(hold) = hold.filter(|_| *until_ms > previous_ms) {
+                *until_ms = hold.until_wall_ms.clamp(*until_ms, *until_ms + jump_ms);
+            }
         }
     }
 

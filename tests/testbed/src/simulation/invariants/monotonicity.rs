@@ -10,6 +10,7 @@
 
 use aegis_updates_cluster::state_machine::commands::Command;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::releases::quarantine::Quarantine;
 
 use crate::simulation::oracle::Step;
 
@@ -45,7 +46,17 @@ pub fn check_no_regression(before: &State, after: &State) -> Result<(), String> 
         .quarantine
         .values()
         .filter(|revocation| revocation.is_revoked());
-    match revoked.find(|revocation| after.quarantine.get(&revocation.sha256) != Some(*revocation)) {
+    // A correction of the clock moves the time of a revocation.
+    let is_kept = |revocation: &Quarantine| {
+        after.quarantine.get(&revocation.sha256).is_some_and(|it| {
+            let moved = Quarantine {
+                since_wall_ms: it.since_wall_ms,
+                ..revocation.clone()
+            };
+            *it == moved
+        })
+    };
+    match revoked.find(|revocation| !is_kept(revocation)) {
         None => Ok(()),
         Some(revocation) => Err(format!(
             "the revocation of {} was removed or changed",
