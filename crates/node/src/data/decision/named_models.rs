@@ -58,9 +58,11 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
 fn read_copy(facts: &Facts, copy: &CopyId, models: &BTreeSet<String>) -> Result<Reading, Stop> {
     let reading = facts.target_alone(&Files::Copy(copy.clone()))?;
     let reading = reading.map_err(does_not_start)?;
-    // A file that the live process does not read either is no reason to refuse.
+    // A file that the live process does not read either is no reason to refuse. After its stop, its
+    // last count shows that.
     let nothing = Reading::default();
-    let mut losses = facts.counted().unwrap_or(&nothing).unread_by(reading);
+    let live = facts.counted().or(facts.earlier.as_ref());
+    let mut losses = live.unwrap_or(&nothing).unread_by(reading);
     losses.retain(|loss| models.contains(&loss.model));
     if !losses.is_empty() {
         let copy = copy.clone();
