@@ -133,7 +133,11 @@ fn restore_help(state: &State, view: &ClusterView, node: &Node) -> Vec<Help> {
             models_by_copy.entry(copy).or_default().push(model);
         }
     }
-    let plan = state.active_plan_of(name);
+    let names = BTreeSet::from([name.clone()]);
+    let plan = match check_no_conflict(state, Kind::Restart, &Strategy::default(), &names) {
+        Err(Refusal::PlanLive { plan }) => state.plans.get(&plan),
+        _ => None,
+    };
     let mut help = Vec::from_iter(plan.filter(|_| !models_by_copy.is_empty()).map(end_first));
     // A restart is refused, or fails, while any of these is unhealthy.
     let is_failing = |name: &&NodeName| sample(view, name).is_some_and(|it| !it.healthy);
