@@ -253,6 +253,16 @@ fn rollback_is_not_failed_for_the_outage_that_it_ended() {
     assert!(!oracle.has_violation(), "{:?}", oracle.violation());
 }
 
+/// In these seeds, a copy has a file that the live process does not read either, another node's drain
+/// blocks the restore, and the second sample of a count fails.
+#[test]
+fn rare_restores_and_counts_pass() {
+    for seed in [5_681, 4_067, 5_878] {
+        let oracle = simulate(seed, false).oracle;
+        assert!(!oracle.has_violation(), "{seed}: {:?}", oracle.violation());
+    }
+}
+
 /// In this seed, a plan is rolled back after it has drained a node that lacks data, and before the restart.
 #[test]
 fn rollback_does_not_wait_for_a_node_with_missing_data() {

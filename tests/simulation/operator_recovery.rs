@@ -63,11 +63,7 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
     let mut deadline_ms = world.now + REPORT_TIMEOUT_MS;
     loop {
         let waits = explain_on_leader(world)?;
-        // The hosts' clocks stay wrong after the faults end. The nodes must recover regardless.
-        let needs_operator = waits
-            .iter()
-            .filter(|wait| wait.kind == WaitKind::NeedsPerson && wait.code != "clock_ahead");
-        let needs_operator: Vec<&Wait> = needs_operator.collect();
+        let needs_operator: Vec<&Wait> = waits.iter().filter(|it| is_urgent(it)).collect();
         if needs_operator.is_empty() {
             // A flapping database is only reported during its unhealthy phases.
             if remaining_problem(world).is_some() && world.now < deadline_ms {
@@ -147,6 +143,11 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             return Err(format!("{violation:?} after {transcript:#?}"));
         }
     }
+}
+
+/// The hosts' clocks stay wrong after the faults end. The nodes must recover regardless.
+fn is_urgent(wait: &Wait) -> bool {
+    wait.kind == WaitKind::NeedsPerson && wait.code != "clock_ahead"
 }
 
 /// If the newest plan was refused for lack of consent, returns its command with the advised flag.
@@ -437,7 +438,7 @@ fn suggested_commands_recover_from_every_final_state() {
             continue;
         }
         let waits = explain_on_leader(&mut world).unwrap_or_default();
-        let urgent = waits.iter().filter(|it| it.kind == WaitKind::NeedsPerson);
+        let urgent = waits.iter().filter(|it| is_urgent(it));
         let suggestions = urgent.flat_map(|wait| applicable_commands(&world, wait));
         let suggestions: Vec<String> = suggestions.collect();
         let plans = || world.oracle.state.plans.values();

@@ -316,15 +316,16 @@ impl DataHost for ModelHost<'_> {
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, DataError> {
         let first = self.count_once()?;
         let data = &mut self.host.data;
-        data.step.is_counted = true;
         if sampling == Sampling::AfterSave {
             data.step.has_waited = true;
             self.save_memory();
         } else if sampling == Sampling::Once || data.fence.is_some() {
+            data.step.is_counted = true;
             return Ok(first);
         }
         self.serve_client();
         let mut second = self.count_once()?;
+        self.host.data.step.is_counted = true;
         second.changing = first.differences(&second);
         Ok(second)
     }
