@@ -195,10 +195,13 @@ fn applicable_commands(world: &World, wait: &Wait) -> Vec<String> {
         // A host that is off until `u64::MAX` never returns.
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
-    // `help.when` is the condition under which a suggestion applies, such as "on HOST".
+    // `help.when` is the condition under which a suggestion applies, such as "on HOST". One that waits
+    // for a healthy database loses that condition once it is met.
     let applies = |help: &&Help| match help.when.strip_prefix("if the host of ") {
         Some(condition) => condition.split(' ').next().is_some_and(is_lost),
-        None => !help.when.starts_with("on "),
+        None => {
+            !help.when.starts_with("on ") && !help.when.contains(", once the database is healthy")
+        }
     };
     let help = wait.help.iter().filter(applies);
     help.map(|help| help.command.clone()).collect()
