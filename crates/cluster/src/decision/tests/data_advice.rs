@@ -438,3 +438,19 @@ fn malformed_model_name_never_reaches_a_command() {
         "restart --nodes n2 --accept-loss MODEL"
     );
 }
+
+#[test]
+fn restore_waits_for_a_drain_of_another_node() {
+    let restore = "restart --nodes n2 --restore-copy c-1 --accept-loss keys";
+    let cancel = "plan cancel p-1";
+    for (kind, first) in [(Kind::Restart, restore), (Kind::Drain, cancel)] {
+        let mut fixture = cluster(3, PAUSED);
+        fixture.plan().kind = kind;
+        fixture.plan().nodes.remove(&name(2));
+        let loss = LostData::new("keys", None, LossCause::Restart);
+        fixture.node(2).losses.push(loss);
+        let restorable = [("keys".to_owned(), "c-1".parse().unwrap())];
+        sample(&mut fixture, 2).remarks.data.restorable = restorable.into();
+        assert_eq!(commands(&wait(&fixture, "data_lost"))[0], first);
+    }
+}
