@@ -195,8 +195,8 @@ fn applicable_commands(world: &World, wait: &Wait) -> Vec<String> {
         // A host that is off until `u64::MAX` never returns.
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
-    // `help.when` is the condition under which a suggestion applies, such as "on HOST". One that waits
-    // for a healthy database loses that condition once it is met.
+    // `help.when` is the condition under which a suggestion applies, such as "on HOST". The product
+    // adds "once the database is healthy" only while a database is unhealthy.
     let applies = |help: &&Help| match help.when.strip_prefix("if the host of ") {
         Some(condition) => condition.split(' ').next().is_some_and(is_lost),
         None => {
