@@ -11,7 +11,7 @@ use aegis_updates_host_os::files::{Error, io_context};
 
 use super::super::count::models::{DOCUMENTS, KEYS, SERIES, SQL};
 use super::series::SERIES_FILE;
-use super::settled::{Extent, read_extent};
+use super::settled::{Extent, read_extent, version};
 use super::{ACCOUNT_MODELS, Json, collection_file, data_files, json_files};
 use crate::copies::DataDir;
 
@@ -64,8 +64,9 @@ fn is_torn(data: &DataDir, name: &str, unix_ms: &Range<u64>) -> Result<bool, Err
     let is_json = name.ends_with(".json") && matches!(ends.first(), Some(b'[' | b'{'));
     let is_cut_off = bytes == 0 || is_json && Json::of(&ends).is_none();
     // The time is read last, so that it shows a write of the next process during this read.
-    let modified_ms = modified_unix_ms(&file.metadata().map_err(failed)?);
-    Ok(is_cut_off && modified_ms.is_some_and(|it| unix_ms.contains(&it)))
+    let (_, modified) = version(&file).map_err(failed)?;
+    let modified_ms = u64::try_from(modified.as_millis());
+    Ok(is_cut_off && modified_ms.is_ok_and(|it| unix_ms.contains(&it)))
 }
 
 fn modified_unix_ms(metadata: &Metadata) -> Option<u64> {
@@ -105,6 +106,22 @@ mod tests {
             let data = DataDir::open(directory.path(), None).unwrap();
             let has_saved = has_saved_since(1_000, |path| data.inspect(path)).unwrap();
             assert_eq!(has_saved, expected, "{keys_ms}, {series_ms:?}");
+        }
+    }
+
+    #[test]
+    fn file_that_the_next_process_is_rewriting_is_not_torn() {
+        let directory = tempfile::tempdir().unwrap();
+        let data = DataDir::open(directory.path(), None).unwrap();
+        let path = directory.path().join(KEYS.file());
+        for _ in 0..200 {
+            write(directory.path(), KEYS.file(), b"[]", 1_500);
+            std::thread::scope(|scope| {
+                let writer = scope.spawn(|| fs::write(&path, "[]").unwrap());
+                while !writer.is_finished() {
+                    assert!(!is_torn(&data, KEYS.file(), &(1_000..2_000)).unwrap());
+                }
+            });
         }
     }
 

@@ -102,7 +102,8 @@ pub(super) fn is_writable(data: &DataDir, name: &str) -> bool {
 }
 
 /// Returns the length and the time of modification, once a running write or truncation has ended.
-fn version(file: &File) -> io::Result<(u64, Duration)> {
+/// During a truncation, ext4 shows the new length with the old time.
+pub(super) fn version(file: &File) -> io::Result<(u64, Duration)> {
     // These calls wait for the lock that a writer holds: the first on ext4, Btrfs and tmpfs, and the
     // second on XFS. The first fails if the file is empty.
     let _ = rustix::fs::seek(file, SeekFrom::Data(0));
