@@ -1,10 +1,11 @@
 //! Tests with the real PM2 that each kind of stop lets the database finish its save, and that the next
 //! process has the operator's `kill_timeout` (R21).
 
-use std::fs::{self, Permissions};
+use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 use aegis_updates_host_managers::pm2::Pm2;
 use aegis_updates_host_managers::{ExternalManager, ProcessManager as _, StopMethod};
@@ -14,6 +15,7 @@ use aegis_updates_model::settings::Edit;
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::programs::run_checked;
 use aegis_updates_testbed::support::wait::wait_until;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -61,6 +63,12 @@ impl Daemon {
                 format!("{directory}:{}", std::env::var("PATH").unwrap()),
             );
         command
+    }
+
+    /// Returns what PM2 has stored for its first application.
+    fn settings(&self) -> Value {
+        let list = self.command().arg("jlist").output().unwrap().stdout;
+        serde_json::from_slice::<Value>(&list).unwrap()[0]["pm2_env"].take()
     }
 
     /// Restarts the database as a plan does.
@@ -200,12 +208,85 @@ async fn edit_after_a_stop_hook_leaves_no_kill_timeout_in_the_environment() {
             .insert("EDITED".to_owned(), Some(value.clone()));
         manager.set_edit(edit);
         daemon.restart(&manager, &binary, stays_down).await;
-        let list = daemon.command().arg("jlist").output().unwrap().stdout;
-        let list: Value = serde_json::from_slice(&list).unwrap();
-        let variables = &list[0]["pm2_env"]["env"];
+        let variables = &daemon.settings()["env"];
         assert_eq!(variables["EDITED"], value);
         assert_eq!(variables.get("kill_timeout"), None);
     }
+}
+
+#[tokio::test]
+#[ignore = "needs PM2: cargo xtask test --real"]
+async fn stop_during_an_automatic_restart_keeps_the_database_down() {
+    let daemon = Daemon::new();
+    let (binary, log) = (daemon.path("db"), daemon.path("out.log"));
+    let app = json!({
+        "name": "db", "script": binary, "args": "db.sh", "interpreter": "none",
+        "out_file": log, "merge_logs": true,
+    });
+    fs::write(
+        daemon.path("apps.json"),
+        json!({ "apps": [app] }).to_string(),
+    )
+    .unwrap();
+    run_checked(daemon.command().args(["start", "apps.json"]));
+    let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
+    let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
+    let process = manager.find_process().await.unwrap().unwrap();
+    let first_start = daemon.settings()["pm_uptime"].take();
+
+    // PM2 opens the log before it starts a process, and a FIFO holds it there until it has a reader.
+    fs::remove_file(&log).unwrap();
+    run_checked(Command::new("mkfifo").arg(&log));
+    process.signal(Signal::KILL).unwrap();
+    wait_until(NODE_TIMEOUT, "the restart begins", async || {
+        daemon.settings()["restart_time"] == 1
+    })
+    .await;
+    let reader = async {
+        tokio::time::sleep(Duration::from_millis(500)).await;
+        File::options().read(true).write(true).open(&log).unwrap()
+    };
+    let (stopped, _reader) = tokio::join!(manager.stop(NODE_TIMEOUT, true), reader);
+    stopped.unwrap();
+
+    wait_until(NODE_TIMEOUT, "the restart ends", async || {
+        daemon.settings()["pm_uptime"] != first_start
+    })
+    .await;
+    assert_eq!(daemon.settings()["status"], "stopped");
+}
+
+#[tokio::test]
+#[ignore = "needs PM2: cargo xtask test --real"]
+async fn stop_before_the_database_is_ready_keeps_it_down() {
+    let daemon = Daemon::new();
+    let binary = daemon.path("db");
+    // With this timeout, the stop goes through PM2 and takes no start lock.
+    let app = json!({
+        "name": "db", "script": binary, "args": "db.sh", "interpreter": "none",
+        "wait_ready": true, "kill_timeout": 300_000,
+    });
+    fs::write(
+        daemon.path("apps.json"),
+        json!({ "apps": [app] }).to_string(),
+    )
+    .unwrap();
+    run_checked(daemon.command().args(["start", "apps.json"]));
+    let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
+    let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
+    let first = manager.find_process().await.unwrap().unwrap();
+    first.signal(Signal::KILL).unwrap();
+    wait_until(NODE_TIMEOUT, "PM2 restarts the database", async || {
+        let found = manager.find_process().await.unwrap();
+        found.is_some_and(|it| it != first)
+    })
+    .await;
+
+    manager.stop(NODE_TIMEOUT, true).await.unwrap();
+
+    let settings = daemon.settings();
+    assert_eq!(settings["status"], "stopped");
+    assert_eq!(settings["restart_time"], 1);
 }
 
 #[tokio::test]

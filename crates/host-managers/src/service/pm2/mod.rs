@@ -19,6 +19,7 @@ mod recreate;
 mod released_files;
 mod rpc;
 pub(crate) mod saved_entry;
+mod stop;
 mod stored;
 
 use std::path::{Path, PathBuf};
@@ -446,7 +447,7 @@ impl ServiceBackend for Pm2 {
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(self.request("stop"))
+        Box::pin(self.stop_application())
     }
 
     fn counts_restarts(&self) -> bool {
