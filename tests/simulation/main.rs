@@ -134,10 +134,10 @@ fn recovery_with_data() {
 
 /// These seeds lie beyond the usual range. They convert a model that an earlier attempt lacked,
 /// withdraw a rollback, recover from a crash with an older binary installed, take writes after a reported
-/// loss, and restore a file that is not a log.
+/// loss, restore a file that is not a log, and roll back a repair of two nodes.
 #[test]
 fn rare_recoveries_lose_no_data() {
-    for seed in [5054, 5597, 7094, 8768, 9492, 9720] {
+    for seed in [5054, 5597, 7094, 8768, 9492, 9720, 9856] {
         assert_eq!(run(data_recovery::simulate, seed, false).failure, None);
     }
 }

@@ -356,9 +356,15 @@ impl Oracle {
         }
     }
 
-    /// Checks I2: plans never had more than `allowed` serving nodes down at once.
-    pub fn check_disruption_budget(&mut self, truth: &GroundTruth, allowed: usize) {
-        if let Err(detail) = max_unavailable::check_down_count(&truth.peak_down, allowed) {
+    /// Checks I2: plans never had more than `configured` serving nodes down at once. An operator's
+    /// repair has its own limit, and so has its rollback.
+    pub fn check_disruption_budget(&mut self, truth: &mut GroundTruth, configured: u32) {
+        let down = std::mem::take(&mut truth.peak_down);
+        let strategies = self.state.active_plans().map(|plan| &plan.strategy);
+        let repairs = strategies.filter(|it| it.is_repair(self.state.nodes.len()));
+        let limits = repairs.map(|it| it.max_unavailable);
+        let allowed = limits.fold(configured, u32::max);
+        if let Err(detail) = max_unavailable::check_down_count(&down, allowed as usize) {
             self.record_violation("I2", detail);
         }
     }

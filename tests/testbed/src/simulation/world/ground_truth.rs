@@ -70,7 +70,7 @@ pub struct HostHistory {
 #[derive(Debug, Default)]
 pub struct GroundTruth {
     pub hosts: BTreeMap<MemberId, HostHistory>,
-    /// The largest set of hosts that plans had down at the same time.
+    /// The largest set of hosts that plans had down when they took one down, since the last check.
     pub peak_down: Vec<MemberId>,
     /// Violations that the oracle has not collected yet, as (invariant, detail).
     pub violations: Vec<(&'static str, String)>,
@@ -186,7 +186,8 @@ impl GroundTruth {
         (out_of_rotation, was_healthy): (bool, bool),
     ) {
         let history = self.host(id);
-        if out_of_rotation && was_healthy && !history.down_by_plan {
+        let is_taken_down = out_of_rotation && was_healthy && !history.down_by_plan;
+        if is_taken_down {
             (history.down_by_plan, history.down_since_ms) = (true, now_ms);
         }
         let is_back_in_rotation =
@@ -198,6 +199,9 @@ impl GroundTruth {
             history.down_by_plan = false;
         }
         self.sample_hosts(members, now_ms);
+        if is_taken_down && self.down_by_plan().count() > self.peak_down.len() {
+            self.peak_down = self.down_by_plan().collect();
+        }
     }
 
     /// Samples every database. One that serves no longer counts as down because of a plan.
@@ -210,9 +214,6 @@ impl GroundTruth {
             if member.host.serves(now_ms) {
                 (history.down_by_plan, history.served_ms) = (false, now_ms);
             }
-        }
-        if self.down_by_plan().count() > self.peak_down.len() {
-            self.peak_down = self.down_by_plan().collect();
         }
     }
 

@@ -292,7 +292,7 @@ impl World {
                 self.step_data_clients();
                 let strategy = self.config.strategy.clone().normalized();
                 self.oracle
-                    .check_disruption_budget(&self.truth, strategy.max_unavailable as usize);
+                    .check_disruption_budget(&mut self.truth, strategy.max_unavailable);
                 let gap_ms = self.random.between(20, 60);
                 self.schedule(self.now + gap_ms, Event::Raft);
             }
