@@ -1,5 +1,5 @@
 //! Tests with the real PM2 that each kind of stop lets the database finish its save, and that the next
-//! process has the operator's `kill_timeout` (R21).
+//! process has the operator's `kill_timeout` (R21). A stop must also hold against PM2's own restart.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -65,6 +65,11 @@ impl Daemon {
         command
     }
 
+    fn start(&self, apps: &[Value]) {
+        fs::write(self.path("apps.json"), json!({ "apps": apps }).to_string()).unwrap();
+        run_checked(self.command().args(["start", "apps.json"]));
+    }
+
     /// Returns what PM2 has stored for its first application.
     fn settings(&self) -> Value {
         let list = self.command().arg("jlist").output().unwrap().stdout;
@@ -116,12 +121,7 @@ async fn stops_spare_the_reader_of_the_output() {
         "name": "db", "script": "/bin/sh", "args": ["-c", format!("true; {} db.sh | cat", binary.display())],
         "interpreter": "none", "autorestart": false, "kill_timeout": 300_000,
     });
-    fs::write(
-        daemon.path("apps.json"),
-        json!({ "apps": [app] }).to_string(),
-    )
-    .unwrap();
-    run_checked(daemon.command().args(["start", "apps.json"]));
+    daemon.start(&[app]);
     let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
     let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
     for stays_down in [true, false] {
@@ -147,12 +147,7 @@ async fn stops_outlast_the_kill_timeout_and_keep_it() {
             "autorestart": autorestart, "kill_timeout": KILL_TIMEOUT.parse::<u64>().unwrap(),
         })
     });
-    fs::write(
-        daemon.path("apps.json"),
-        json!({ "apps": apps }).to_string(),
-    )
-    .unwrap();
-    run_checked(daemon.command().args(["start", "apps.json"]));
+    daemon.start(&apps);
 
     for (name, _, stays_down) in cases {
         let (directory, own) = (daemon.path(name), daemon.path(name).join("db"));
@@ -187,12 +182,7 @@ async fn edit_after_a_stop_hook_leaves_no_kill_timeout_in_the_environment() {
         "name": "db", "script": binary, "args": "db.sh", "interpreter": "none",
         "kill_timeout": KILL_TIMEOUT.parse::<u64>().unwrap(),
     });
-    fs::write(
-        daemon.path("apps.json"),
-        json!({ "apps": [app] }).to_string(),
-    )
-    .unwrap();
-    run_checked(daemon.command().args(["start", "apps.json"]));
+    daemon.start(&[app]);
     let hook = ["sh", "-c", r#"kill "$(cat "$NODE"/pids/db-0.pid)""#];
     let method = StopMethod {
         command: hook.map(str::to_owned).into(),
@@ -223,12 +213,7 @@ async fn stop_during_an_automatic_restart_keeps_the_database_down() {
         "name": "db", "script": binary, "args": "db.sh", "interpreter": "none",
         "out_file": log, "merge_logs": true,
     });
-    fs::write(
-        daemon.path("apps.json"),
-        json!({ "apps": [app] }).to_string(),
-    )
-    .unwrap();
-    run_checked(daemon.command().args(["start", "apps.json"]));
+    daemon.start(&[app]);
     let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
     let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
     let process = manager.find_process().await.unwrap().unwrap();
@@ -242,6 +227,7 @@ async fn stop_during_an_automatic_restart_keeps_the_database_down() {
         daemon.settings()["restart_time"] == 1
     })
     .await;
+    // No event shows that the stop is waiting. The delay only gives a premature request time to arrive.
     let reader = async {
         tokio::time::sleep(Duration::from_millis(500)).await;
         File::options().read(true).write(true).open(&log).unwrap()
@@ -266,12 +252,7 @@ async fn stop_before_the_database_is_ready_keeps_it_down() {
         "name": "db", "script": binary, "args": "db.sh", "interpreter": "none",
         "wait_ready": true, "kill_timeout": 300_000,
     });
-    fs::write(
-        daemon.path("apps.json"),
-        json!({ "apps": [app] }).to_string(),
-    )
-    .unwrap();
-    run_checked(daemon.command().args(["start", "apps.json"]));
+    daemon.start(&[app]);
     let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
     let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
     let first = manager.find_process().await.unwrap().unwrap();
@@ -295,12 +276,7 @@ async fn boot_warning_follows_the_saved_list() {
     let daemon = Daemon::new();
     let binary = daemon.path("db");
     let app = json!({"name": "db", "script": binary, "args": "db.sh", "interpreter": "none"});
-    fs::write(
-        daemon.path("apps.json"),
-        json!({ "apps": [app] }).to_string(),
-    )
-    .unwrap();
-    run_checked(daemon.command().args(["start", "apps.json"]));
+    daemon.start(&[app]);
     let backend = Pm2::new("db".to_owned(), daemon.path("pm2"));
     let manager = ExternalManager::new(backend, &binary, &daemon.path(""));
     manager.find_process().await.unwrap().unwrap();
