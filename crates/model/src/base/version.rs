@@ -49,6 +49,8 @@ impl Cluster {
     /// Rolls back a node that fails during a pause for a loss or for failing statements, and records
     /// a node's crashes in its plan.
     pub const SEVENTH: Self = Self(7);
+    /// The version that this build implements.
+    pub const CURRENT: Self = Self(7);
 }
 
 impl Default for Cluster {
