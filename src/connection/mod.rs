@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aegis_updates_api::client::{Client, ClientSettings, Endpoint};
 use aegis_updates_api::member::Consistency;
-use aegis_updates_host_os::DEFAULT_SOCKET;
+use aegis_updates_host_os::{DEFAULT_SOCKET, text};
 use aegis_updates_model::base::address::{host_and_port, redact_url};
 
 pub use self::selection::CONTROL_SOCKET_VARIABLE;
@@ -85,7 +85,8 @@ impl Connection {
             return Err(malformed("the list of members is empty".to_owned()));
         }
         // A token that was read from a file ends with a newline, and can start with a byte order mark.
-        let token = aegis_updates_host_os::text::trim(token);
+        let token = text::decode(token.as_bytes()).unwrap_or_default();
+        let token = token.trim();
         if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(malformed(
                 "the token is empty or has invalid characters".to_owned(),

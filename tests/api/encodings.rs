@@ -107,7 +107,7 @@ async fn journal_export_is_read_in_every_encoding() {
     operator.write_file("export", utf16(&export, u16::to_le_bytes));
     assert_contains(
         &operator.run(&verify, &viewer).await.stderr,
-        &[WRONG_ENCODING],
+        &["invalid journal record on line 1"],
     );
     rig.shutdown().await;
 }

@@ -125,7 +125,11 @@ fn read_token(path: &Path) -> Result<String, Failure> {
 /// Returns `AEGIS_UPDATES_TOKEN`, unless it is unset or blank.
 fn token_from_environment() -> Result<Option<String>, Failure> {
     match std::env::var("AEGIS_UPDATES_TOKEN") {
-        Ok(value) => Ok(Some(text::trim(&value).to_owned()).filter(|it| !it.is_empty())),
+        Ok(value) => {
+            // `$(cat FILE)` keeps the file's byte order mark and carriage return.
+            let token = text::decode(value.as_bytes()).map_err(Failure::usage)?;
+            Ok(Some(token.trim().to_owned()).filter(|it| !it.is_empty()))
+        }
         Err(VarError::NotPresent) => Ok(None),
         Err(VarError::NotUnicode(_)) => Err(Failure::usage(
             "AEGIS_UPDATES_TOKEN is not UTF-8; if it comes from a UTF-16 file, use `--token-file FILE`",

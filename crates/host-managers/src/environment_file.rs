@@ -33,12 +33,6 @@ enum State {
 
 /// Returns the variables in the order in which they appear.
 pub fn parse(text: &str) -> Result<Vec<(String, String)>, Problem> {
-    if text.starts_with('\u{feff}') {
-        return Err(Problem {
-            line: 1,
-            why: "the file starts with a byte order mark; save it as UTF-8 without one".to_owned(),
-        });
-    }
     let mut parser = Parser {
         variables: Vec::new(),
         name: String::new(),
@@ -163,6 +157,7 @@ impl Parser {
             let why = if exported {
                 "systemd ignores lines that start with `export`; use NAME=value".to_owned()
             } else {
+                let name = name.escape_debug();
                 format!("`{name}` is not a valid variable name, so systemd would ignore it")
             };
             return Err(self.error(&why));
@@ -214,6 +209,7 @@ mod tests {
     fn lines_that_systemd_ignores_are_errors() {
         for (text, line) in [
             ("\u{feff}PASSWORD=x", 1),
+            ("\u{feff}# comment\nPASSWORD=x", 1),
             ("A=1\nexport PASSWORD=x", 2),
             ("A=1\n\nPASSWORD", 3),
             ("PASS-WORD=x\n", 1),

@@ -89,7 +89,7 @@ pub mod json_file {
 
 /// Decoding of the text that operators supply.
 pub mod text {
-    pub use crate::storage::text::{decode, decode_lossy, decoder, trim, validate};
+    pub use crate::storage::text::{decode, decode_lossy, decoder};
 }
 
 // Copies, digests, free space and other kinds of file.

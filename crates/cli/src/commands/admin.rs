@@ -208,6 +208,7 @@ async fn replace(session: &Session, body: ReplaceAdmin, current_epoch: u64) -> R
 
 /// Parses a signature that may have been saved by an editor or wrapped by a mail client.
 fn parse_signature(pasted: &str) -> Result<Base64, Malformed> {
-    let joined: String = text::trim(pasted).split_whitespace().collect();
+    let pasted = text::decode(pasted.as_bytes()).map_err(|_| Malformed)?;
+    let joined: String = pasted.split_whitespace().collect();
     joined.parse()
 }

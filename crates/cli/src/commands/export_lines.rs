@@ -24,8 +24,8 @@ pub(super) fn is_blank(line: &[u8]) -> bool {
     line.trim_ascii().is_empty()
 }
 
-/// Returns the lines of `source` as UTF-8, with their line endings. The caller must stop at the
-/// first error.
+/// Returns the lines of `source` with their line endings, and converts UTF-16 to UTF-8. The caller
+/// validates each line as JSON, and must stop at the first error.
 pub(super) fn read(source: impl Read) -> impl Iterator<Item = io::Result<Vec<u8>>> {
     let mut source = BufReader::new(text::decoder(source));
     (1..).map_while(move |number| read_line(&mut source, number).transpose())
@@ -37,10 +37,6 @@ fn read_line(source: &mut impl BufRead, number: usize) -> io::Result<Option<Vec<
         let remaining = (size_max - line.len()) as u64;
         source.take(remaining).read_until(b'\n', &mut line)?;
         if line.len() < size_max || line.ends_with(b"\n") {
-            // A line that is not JSON may be encrypted, which the caller reports.
-            if matches!(line[..], [b'{', ..] | [0, b'{', ..]) {
-                text::validate(&line, number)?;
-            }
             return Ok((!line.is_empty()).then_some(line));
         }
         if !is_header(&line) {

@@ -1,4 +1,4 @@
-//! Decodes the text that operators provide in files and request bodies.
+//! Decodes the text that operators provide in files, variables and request bodies.
 //!
 //! Windows editors add a byte order mark, and PowerShell's `>` writes UTF-16. Line endings are left
 //! to the parsers.
@@ -23,37 +23,23 @@ pub fn decoder(source: impl Read) -> impl Read {
         .build(source)
 }
 
-/// Decodes UTF-8, or UTF-16 with a byte order mark.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. A NUL is an error, because UTF-16 without the
+/// mark would otherwise pass as UTF-8 and yield a wrong password.
 pub fn decode(bytes: &[u8]) -> Result<String, EncodingError> {
     let bytes = to_utf8(bytes);
-    Ok(strip_bom(validate(&bytes, 1)?).to_owned())
+    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
+    let text = valid.split('\0').next().unwrap_or_default();
+    if text.len() < bytes.len() {
+        let line = 1 + text.matches('\n').count();
+        return Err(EncodingError { line });
+    }
+    Ok(text.to_owned())
 }
 
 /// Like `decode`, for formats such as PEM whose parsers skip what they do not recognize.
 /// Concatenated files can have a byte order mark before each part.
 pub fn decode_lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(&to_utf8(bytes)).replace(['\u{feff}', '\0'], "")
-}
-
-/// Checks output of `decoder` that starts in line `first_line`. A NUL is an error, because UTF-16
-/// without a byte order mark would otherwise pass as UTF-8.
-pub fn validate(bytes: &[u8], first_line: usize) -> Result<&str, EncodingError> {
-    let valid = bytes.utf8_chunks().next().map_or("", |chunk| chunk.valid());
-    let text = valid.split('\0').next().unwrap_or_default();
-    if text.len() == bytes.len() {
-        return Ok(text);
-    }
-    let line = first_line + text.matches('\n').count();
-    Err(EncodingError { line })
-}
-
-/// Removes what `$(cat FILE)` leaves around a value: a byte order mark and whitespace.
-pub fn trim(text: &str) -> &str {
-    strip_bom(text).trim()
-}
-
-fn strip_bom(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}')
 }
 
 fn to_utf8(bytes: &[u8]) -> Vec<u8> {

@@ -430,7 +430,8 @@ pub(crate) fn release_version(text: &str) -> Result<Version, Problem> {
 }
 
 pub(crate) fn sha256(text: &str) -> Result<Digest, Problem> {
-    Digest::pasted(aegis_updates_host_os::text::trim(text)).map_err(|_| {
+    let pasted = aegis_updates_host_os::text::decode(text.as_bytes()).unwrap_or_default();
+    Digest::pasted(&pasted).map_err(|_| {
         Kind::MalformedSha256.problem(format!(
             "`{}` is not a valid SHA-256 digest",
             truncate_input(text)
