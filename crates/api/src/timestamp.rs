@@ -7,7 +7,9 @@ use std::str::FromStr;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::text::described_as_text;
 use jiff::SignedDuration;
-use jiff::civil::{self, DateTime, Time};
+use jiff::civil::{self, DateTime};
+use jiff::fmt::temporal::Pieces;
+use jiff::tz::Offset;
 
 /// The Unix epoch in UTC. This module uses `DateTime` because `jiff::Timestamp` ends a day before
 /// the last date that RFC 3339 allows.
@@ -44,15 +46,7 @@ impl FromStr for Moment {
         if let Ok(ago) = text.parse() {
             return Ok(Self::Ago(ago));
         }
-        // Complete a timestamp that ends after the date (10 characters), the minutes (16) or the
-        // seconds (19).
-        let suffix = match text.len() {
-            10 => "T00:00:00Z",
-            16 => ":00Z",
-            19 => "Z",
-            _ => "",
-        };
-        wall_ms(&format!("{text}{suffix}"))
+        wall_ms(text)
             .map(Self::At)
             .ok_or_else(|| {
                 "expected a duration before now, such as 2h, or a UTC timestamp, such as 2026-12-19T03:00".to_owned()
@@ -69,55 +63,18 @@ impl fmt::Display for Moment {
     }
 }
 
-/// Parses an RFC 3339 timestamp into Unix milliseconds.
-///
-/// The layout is checked here, because `jiff` parses a different grammar. For example, it accepts
-/// `20261219T03Z`, and it rejects more than nine fractional digits.
+/// Parses an RFC 3339 or ISO 8601 timestamp into Unix milliseconds. The time defaults to midnight,
+/// and the offset to UTC.
 pub fn wall_ms(text: &str) -> Option<u64> {
-    // Any single character may separate the date from the time.
-    let (date, time, rest) = (text.get(..10)?, text.get(11..19)?, text.get(19..)?);
-    let (fraction, offset) = rest.split_at(rest.find(['Z', 'z', '+', '-'])?);
-    let is_decimal = match fraction.strip_prefix('.') {
-        Some(digits) => digits.bytes().all(|byte| byte.is_ascii_digit()),
-        None => fraction.is_empty(),
-    };
-    if !(has_layout(date, "####-##-##") && has_layout(time, "##:##:##") && is_decimal) {
+    let pieces = Pieces::parse(text).ok()?;
+    // A time in a named zone, such as `[Europe/Paris]`, must not pass as UTC.
+    if pieces.time_zone_annotation().is_some() {
         return None;
     }
-    // Keep the decimal point and at most nine digits.
-    let fraction = fraction.get(..10).unwrap_or(fraction);
-    let local: DateTime = format!("{date}T{time}{fraction}").parse().ok()?;
-    let mut elapsed = local.duration_since(UNIX_EPOCH) - parse_offset(offset)?;
-    if time.ends_with("60") {
-        // `jiff` reads a leap second as second 59. It is valid only at the end of a UTC month, and
-        // maps to that month's last instant.
-        let utc = UNIX_EPOCH.checked_add(elapsed).ok()?;
-        if (utc.day(), utc.hour(), utc.minute()) != (utc.days_in_month(), 23, 59) {
-            return None;
-        }
-        elapsed = utc.end_of_day().duration_since(UNIX_EPOCH);
-    }
-    u64::try_from(elapsed.as_nanos() / 1_000_000).ok()
-}
-
-/// Parses a UTC offset: `Z`, `+01:00` or `-01:00`.
-fn parse_offset(text: &str) -> Option<SignedDuration> {
-    let (sign, time) = match text.split_at_checked(1)? {
-        ("Z" | "z", "") => return Some(SignedDuration::ZERO),
-        ("+", time) if has_layout(time, "##:##") => (1, time),
-        ("-", time) if has_layout(time, "##:##") => (-1, time),
-        _ => return None,
-    };
-    Some(time.parse::<Time>().ok()?.duration_since(Time::MIN) * sign)
-}
-
-/// Returns whether `text` matches `layout`, in which `#` stands for a digit.
-fn has_layout(text: &str, layout: &str) -> bool {
-    let matches = |(byte, expected): (u8, u8)| match expected {
-        b'#' => byte.is_ascii_digit(),
-        _ => byte == expected,
-    };
-    text.len() == layout.len() && text.bytes().zip(layout.bytes()).all(matches)
+    let local = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+    let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
+    let elapsed = local.duration_since(UNIX_EPOCH) - offset.duration_since(Offset::UTC);
+    u64::try_from(elapsed.as_millis()).ok()
 }
 
 /// Formats Unix milliseconds as RFC 3339. Returns `None` if the time is out of range, or if it is
@@ -143,25 +100,22 @@ mod tests {
     }
 
     #[test]
-    fn wall_ms_accepts_only_rfc3339() {
+    fn wall_ms_converts_to_utc() {
         for (text, utc) in [
-            ("2026-11-18_11:07:00.120z", "2026-11-18T11:07:00.12Z"),
-            (
-                "2026-11-18T11:07:00.0019999999Z",
-                "2026-11-18T11:07:00.001Z",
-            ),
-            ("2016-12-31T18:59:60-05:00", "2016-12-31T23:59:59.999Z"),
+            ("2026-11-18 11:07:00.120z", "2026-11-18T11:07:00.12Z"),
+            ("2026-11-18T11:07:00.001999999Z", "2026-11-18T11:07:00.001Z"),
+            ("2026-11-18T11:07+01", "2026-11-18T10:07:00Z"),
+            ("2016-12-31T18:59:60-05:00", "2016-12-31T23:59:59Z"),
             ("9999-12-31T23:59:59Z", "9999-12-31T23:59:59Z"),
         ] {
             assert_eq!(wall_ms(text).and_then(rfc3339).as_deref(), Some(utc));
         }
         for bad in [
-            "20261118T110700Z",
-            "2026-11-18T11:07:60Z",
-            "2026-11-18T11:07:00,5Z",
-            "2026-11-18T11:07:00+01",
-            "2026-11-18T11:07:00+24:00",
-            "2026-11-18T11:07:00Z[UTC]",
+            "2026-02-30T11:07:00Z",
+            "2026-11-18T24:07:00Z",
+            "2026-11-18T11:07:00 01:00",
+            "2026-11-18T11:07:00[Europe/Paris]",
+            "1795000020",
             "1969-12-31T23:59:59Z",
         ] {
             assert_eq!(wall_ms(bad), None, "{bad}");
