@@ -11,7 +11,7 @@ use std::time::Duration;
 use aegis_updates_api::client::{Client, ClientSettings, Endpoint};
 use aegis_updates_api::member::Consistency;
 use aegis_updates_host_os::{DEFAULT_SOCKET, text};
-use aegis_updates_model::base::address::{host_and_port, redact_url};
+use aegis_updates_model::base::address::{host_and_port, redact_url, split_port};
 
 pub use self::selection::CONTROL_SOCKET_VARIABLE;
 pub(crate) use self::selection::Selector;
@@ -161,12 +161,8 @@ fn endpoint(url: &str, has_ca: bool) -> Result<Endpoint, Error> {
 /// first segment would become the host, and receive the token.
 fn is_member_url(url: &str) -> bool {
     let address = host_and_port(url);
-    let has_valid_address = match address.rsplit_once(':') {
-        Some((host, port)) if !address.ends_with(']') => {
-            !host.is_empty() && port.parse::<u16>().is_ok()
-        }
-        _ => !address.is_empty(),
-    };
+    let (host, port) = split_port(address);
+    let has_valid_address = !host.is_empty() && (port.is_some() || host == address);
     (url.starts_with("http://") || url.starts_with("https://"))
         && has_valid_address
         && !url.contains(|it: char| it.is_whitespace() || "@?#\\".contains(it))

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use aegis_updates_model::base::address::{host_and_port, host_of};
+use aegis_updates_model::base::address::{host_and_port, host_of, port_of};
 use aegis_updates_model::base::ids::NodeName;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -129,9 +129,7 @@ impl Address {
             } else {
                 host
             },
-            port: text
-                .rsplit_once(':')
-                .and_then(|(_, port)| port.parse().ok()),
+            port: port_of(text),
         }
     }
 

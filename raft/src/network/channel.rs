@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use anyhow::Context as _;
+use http::uri::Authority;
 use rustls::ClientConfig;
 use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
@@ -56,12 +57,10 @@ impl Connector {
         let at = || address.to_owned();
         let stream = TcpStream::connect(address).await.with_context(at)?;
         stream.set_nodelay(true).with_context(at)?;
-        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-        let host = host
-            .trim_start_matches('[')
-            .trim_end_matches(']')
-            .to_owned();
-        let name = ServerName::try_from(host).with_context(at)?;
+        let name = match server_name(address) {
+            Some(name) => name,
+            None => stream.peer_addr().with_context(at)?.ip().into(),
+        };
         let stream = self.0.connect(name, stream).await.with_context(at)?;
         let (_, session) = stream.get_ref();
         let chain = session.peer_certificates();
@@ -70,6 +69,13 @@ impl Connector {
             .and_then(parse_identity);
         Ok((TlsStream::Client(stream), identity))
     }
+}
+
+/// Returns the host of `host:port`, if it is a DNS name or an IPv4 address. An IPv6 address comes
+/// from the socket instead, because it can be written with or without brackets.
+fn server_name(address: &str) -> Option<ServerName<'static>> {
+    let authority: Authority = address.parse().ok()?;
+    authority.host().to_owned().try_into().ok()
 }
 
 impl Acceptor {
@@ -140,4 +146,13 @@ impl TrustWatch {
         }
         pending().await
     }
+}
+
+#[test]
+fn server_name_is_the_host_unless_it_is_ipv6() {
+    let name = |address| server_name(address).map(|name| name.to_str().into_owned());
+    assert_eq!(name("db_1.example:7461").unwrap(), "db_1.example");
+    assert_eq!(name("192.0.2.1:7461").unwrap(), "192.0.2.1");
+    assert_eq!(name("[2001:db8::1]:7461"), None);
+    assert_eq!(name("2001:db8::1:7461"), None);
 }

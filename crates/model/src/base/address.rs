@@ -1,5 +1,5 @@
 //! Helpers for URLs and `host:port` addresses: redacting secrets for display, and extracting the
-//! host.
+//! host and the port.
 
 use url::Url;
 
@@ -64,10 +64,26 @@ pub fn host_and_port(address: &str) -> &str {
     rest.split('/').next().unwrap_or(rest)
 }
 
+/// Splits `host:port`. The host keeps the brackets of an IPv6 address, and the port is `None` if it
+/// is missing or invalid.
+///
+/// A URL parser does not fit, because Aegis and Valkey write IPv6 addresses without brackets, as in
+/// `:::9090`.
+pub fn split_port(address: &str) -> (&str, Option<u16>) {
+    match address.rsplit_once(':') {
+        Some((host, port)) if !address.ends_with(']') => (host, port.parse().ok()),
+        _ => (address, None),
+    }
+}
+
 /// Returns the host of a `host:port` address, without the brackets of an IPv6 address.
 pub fn host_of(address: &str) -> String {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    host.trim_matches(['[', ']']).to_owned()
+    split_port(address).0.trim_matches(['[', ']']).to_owned()
+}
+
+/// Returns the port of a `host:port` address, or `None` if it is missing or invalid.
+pub fn port_of(address: &str) -> Option<u16> {
+    split_port(address).1
 }
 
 #[cfg(test)]
@@ -82,6 +98,21 @@ mod tests {
             "10.0.0.1:9090",
         ] {
             assert_eq!(host_and_port(address), "10.0.0.1:9090");
+        }
+    }
+
+    #[test]
+    fn address_is_split_into_host_and_port() {
+        for (address, host, port) in [
+            ("db1:9090", "db1", Some(9090)),
+            ("db1", "db1", None),
+            ("db1:90900", "db1", None),
+            ("[::1]:9090", "::1", Some(9090)),
+            ("[::1]", "::1", None),
+            (":::9090", "::", Some(9090)),
+        ] {
+            assert_eq!(host_of(address), host);
+            assert_eq!(port_of(address), port, "{address}");
         }
     }
 

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 
 use aegis_updates_host_database::aegis::Aegis;
+use aegis_updates_model::base::address::{host_and_port, host_of};
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::plans::origins::Origins;
 
@@ -284,10 +285,7 @@ fn is_http(address: &str) -> bool {
 /// Whether the host in `host:port` or a URL is a loopback or wildcard address, which other machines
 /// cannot use.
 pub fn host_is_local(address: &str) -> bool {
-    let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
-    let rest = rest.split('/').next().unwrap_or(rest);
-    let host = rest.rsplit_once(':').map_or(rest, |(host, _)| host);
-    let host = host.trim_matches(['[', ']']);
+    let host = host_of(host_and_port(address));
     let ip_address: Option<IpAddr> = host.parse().ok();
     host == "localhost" || ip_address.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }

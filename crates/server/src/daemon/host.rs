@@ -23,7 +23,7 @@ use aegis_updates_host_os::files::{io_context, read_settings};
 use aegis_updates_host_os::json_file::is_too_new;
 use aegis_updates_host_os::{Owner, ResourceLimits, files, json_file, look_up_user, proc};
 use aegis_updates_host_release::{Client, Keyring};
-use aegis_updates_model::base::address::host_and_port;
+use aegis_updates_model::base::address::{host_and_port, port_of};
 use aegis_updates_model::plans::origins::Origins;
 
 use super::data_directory::DataDirectory;
@@ -272,8 +272,7 @@ impl ManagerSelection {
 
 /// The database's TCP port on this host.
 pub(crate) fn port(config: &Config) -> Option<u16> {
-    let address = database_endpoint(&config.database.address).ok()?;
-    address.rsplit_once(':')?.1.parse().ok()
+    port_of(host_and_port(&config.database.address))
 }
 
 /// Opens the record of refused logins that all processes of this node share.

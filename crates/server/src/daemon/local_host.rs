@@ -24,6 +24,7 @@ use aegis_updates_host_release::{
     BinaryError, Client, InspectRequest, InspectionFinding, Inspector, MetadataSource, TrustError,
     Upload, VerifiedRepository, published_digest, release_dirs, require_writable,
 };
+use aegis_updates_model::base::address::{host_and_port, port_of};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::strip_escapes;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
@@ -342,14 +343,11 @@ impl LocalHost for DaemonHost {
 
 impl DaemonHost {
     fn forecaster(&self) -> Option<Forecaster<'_>> {
-        let (_, port) = database_endpoint(&self.addresses.address)
-            .ok()?
-            .rsplit_once(':')?;
         Some(Forecaster {
             catalog: self.catalog.as_ref()?,
             preview: self.data_preview.as_ref()?,
             install: &self.paths.install,
-            port: port.parse().ok()?,
+            port: port_of(host_and_port(&self.addresses.address))?,
             address: &self.database,
             clients_wait: self.clients_wait,
             carries_secrets: self.carries_secrets,

@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use aegis_updates_host_os::is_local_address;
 use aegis_updates_http_client::TlsTrust;
+use aegis_updates_model::base::address::{host_of, port_of};
 use aegis_updates_model::base::limits::DATABASE_BACKUP_MAX;
 use futures_util::future::join_all;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
@@ -311,15 +312,13 @@ impl Aegis {
         // With `--host 0.0.0.0`, nodes on the same port all advertise one address and overwrite each
         // other's rows. Such a row can disappear at any time, so it proves nothing.
         let wildcards = |endpoint: &str| {
-            let port = endpoint.rsplit(':').next().unwrap_or_default();
+            let port = port_of(endpoint).unwrap_or_default();
             ["0.0.0.0", "::", "[::]"].map(|host| format!("{host}:{port}"))
         };
         let shared_addresses = wildcards(&peer.address);
         // Among the nodes of one machine, the port alone identifies a row.
         let mut own_addresses = vec![address.clone()];
-        let [own_host, peer_host] =
-            [address, &peer.address].map(|it| it.rsplit_once(':').map(|(host, _)| host));
-        if own_host == peer_host {
+        if host_of(address) == host_of(&peer.address) {
             own_addresses.extend(wildcards(address));
         }
         let local_row = rows

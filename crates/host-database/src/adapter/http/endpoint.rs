@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use aegis_updates_model::base::address::{host_of, redact_url};
+use aegis_updates_model::base::address::{host_of, port_of, redact_url};
 use reqwest::Method;
 use serde::{Deserialize, Serialize};
 
@@ -42,10 +42,10 @@ fn default_statuses() -> Vec<u16> {
 
 /// Fills in the placeholders `address`, `host` and `port`, each with `prefix` before its name.
 pub(super) fn fill_address(text: &str, prefix: &str, address: &str) -> String {
-    let port = address.rsplit_once(':').map_or("", |(_, port)| port);
+    let port = port_of(address).map_or_else(String::new, |port| port.to_string());
     text.replace(&format!("{{{prefix}address}}"), address)
         .replace(&format!("{{{prefix}host}}"), &host_of(address))
-        .replace(&format!("{{{prefix}port}}"), port)
+        .replace(&format!("{{{prefix}port}}"), &port)
 }
 
 impl fmt::Debug for Endpoint {

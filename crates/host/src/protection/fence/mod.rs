@@ -11,6 +11,7 @@ use aegis_updates_host_os::tcp::StateFlags;
 use aegis_updates_host_os::{
     MutexExt as _, is_local_address, proc, run_blocking, since_boot_ms, tcp,
 };
+use aegis_updates_model::base::address::port_of;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::shut_out::FenceCause;
@@ -179,12 +180,7 @@ impl FenceControl {
         if !control.is_running() {
             return Ok(());
         }
-        let port = self
-            .site
-            .address
-            .rsplit(':')
-            .next()
-            .and_then(|it| it.parse().ok());
+        let port = port_of(&self.site.address);
         let open = run_blocking(|| tcp::sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED));
         let mut sockets = open
             .await

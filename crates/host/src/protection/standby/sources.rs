@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use aegis_updates_host_os::tcp::StateFlags;
 use aegis_updates_host_os::{Launch, is_local_address, route_source, run_blocking, tcp};
+use aegis_updates_model::base::address::port_of;
 use aegis_updates_model::base::ids::PlanId;
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -39,9 +40,8 @@ pub(super) struct Sources {
 /// Returns this host's ends of connections to a peer's database. `launch` is that of the local
 /// database, which may know the peer by another address.
 pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr> {
-    let port = database.rsplit(':').next();
     let mut names = peer_arguments(launch);
-    names.retain(|name| name.rsplit(':').next() == port);
+    names.retain(|name| port_of(name) == port_of(database));
     names.push(database.to_owned());
     let targets = join_all(names.iter().map(|name| resolve(name))).await;
     let routed = targets.into_iter().flatten().filter_map(route_source);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use aegis_updates_host_os::is_local_address;
-use aegis_updates_model::base::address::host_and_port;
+use aegis_updates_model::base::address::{host_and_port, port_of};
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -31,7 +31,7 @@ impl<'a> Endpoint<'a> {
     }
 
     fn is_same(&self, other: &Endpoint<'_>) -> bool {
-        let has_same_port = self.text.rsplit(':').next() == other.text.rsplit(':').next();
+        let has_same_port = port_of(self.text) == port_of(other.text);
         self.text == other.text
             || self.resolved.iter().any(|it| other.resolved.contains(it))
             || self.is_here && other.is_here && has_same_port

@@ -2,6 +2,7 @@
 //! process must be related to the others to become a node of their cluster. All functions block.
 
 use aegis_updates_host_database::aegis::CommandLine;
+use aegis_updates_model::base::address::port_of;
 use anyhow::bail;
 
 use super::describes;
@@ -64,7 +65,6 @@ struct Candidate {
 impl Candidate {
     fn of(database: &RunningDatabase, installed: &Installed) -> Self {
         let peers = CommandLine::of(&database.launch).peers;
-        let port_of = |peer: &String| peer.rsplit(':').next()?.parse().ok();
         let is_adopted = installed
             .iter()
             .any(|(_, it)| describes(it, database) && database.is_started_as(it));
@@ -72,7 +72,7 @@ impl Candidate {
             pid: database.pid,
             port: database.port,
             user: database.user(),
-            peer_ports: peers.iter().filter_map(port_of).collect(),
+            peer_ports: peers.iter().filter_map(|peer| port_of(peer)).collect(),
             has_unit: database.manager.is_defined_by_root(),
             standing: if is_adopted {
                 Standing::Adopted

@@ -7,6 +7,7 @@ use std::sync::Mutex;
 
 use aegis_updates_api::{PREFIX, WriteOutcome, random};
 use aegis_updates_host_os::MutexExt as _;
+use aegis_updates_model::base::address::port_of;
 use aegis_updates_model::base::digest::Digest;
 use axum::body::Body;
 use axum::http::{HeaderMap, HeaderValue, Response, header};
@@ -133,7 +134,7 @@ fn cookie(headers: &HeaderMap, value: &str, max_age_s: u64) -> String {
 /// to two daemons would otherwise overwrite each other's cookie.
 fn name(headers: &HeaderMap) -> String {
     let host = header_text(headers, header::HOST.as_str());
-    match host.and_then(|host| host.rsplit_once(':')?.1.parse::<u16>().ok()) {
+    match host.and_then(port_of) {
         Some(port) => format!("aegis-updates-{port}"),
         None => "aegis-updates".to_owned(),
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_host_os::files::read_text;
 use aegis_updates_host_os::{Launch, launch_argument};
+use aegis_updates_model::base::address::split_port;
 use toml::{Table, Value};
 
 use self::etcd_api::JsonApi;
@@ -106,12 +107,9 @@ impl Profile {
                 .or_else(|| values(&file, name, ' ').pop())
         };
         // The default title is `valkey-server HOST:PORT`.
-        let in_title = title
-            .split(' ')
-            .skip(1)
-            .find_map(|word| word.rsplit_once(':'));
-        let (bind, port) = match in_title {
-            Some((host, port)) => (Some(host.to_owned()), Some(port.to_owned())),
+        let in_title = title.split(' ').skip(1).find(|word| word.contains(':'));
+        let (bind, port) = match in_title.map(split_port) {
+            Some((host, port)) => (Some(host.to_owned()), Some(port?.to_string())),
             None => (setting("bind"), setting("port")),
         };
         let hosts = bind.as_deref().unwrap_or("*").split_whitespace();

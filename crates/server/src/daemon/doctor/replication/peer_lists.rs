@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use aegis_updates_host_managers::ARGUMENT_LOCATIONS;
+use aegis_updates_model::base::address::port_of;
 
 /// A `host:port`, as this host resolves it.
 #[derive(Clone)]
@@ -17,8 +18,8 @@ pub(super) struct Address {
 }
 
 impl Address {
-    fn port(&self) -> Option<&str> {
-        self.text.rsplit(':').next()
+    fn port(&self) -> Option<u16> {
+        port_of(&self.text)
     }
 
     fn is_loopback(&self) -> bool {
