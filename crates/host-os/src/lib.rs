@@ -39,10 +39,11 @@ pub mod proc {
     pub use crate::process::proc::{
         ancestors, clients_of_closed_port, command_line, connections, control_group, descendants,
         environment, executable_path, executes, find_database, find_in_process_tree,
-        find_socket_owner, holds_any_socket, is_executing, is_paused, listening, listening_inodes,
-        listens_elsewhere, listens_on, open_executable, others_running_same_binary,
-        owner_and_file_limit, parent, process_trees, processes, runs_shared, session, start_ms,
-        start_ticks, start_ticks_including_zombie, started_path, writes_to_pipe,
+        find_socket_owner, has_no_new_privileges, holds_any_socket, is_executing, is_paused,
+        listening, listening_inodes, listens_elsewhere, listens_on, open_executable,
+        others_running_same_binary, owner_and_file_limit, parent, process_trees, processes,
+        resident_bytes, runs_shared, session, start_ms, start_ticks, start_ticks_including_zombie,
+        started_path, writes_to_pipe,
     };
 }
 

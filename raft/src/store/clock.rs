@@ -1,7 +1,7 @@
 //! The host's clocks, which timestamp log appends and replication requests.
 
+use std::io;
 use std::time::{SystemTime, UNIX_EPOCH};
-use std::{fs, io};
 
 use rustix::time::{ClockId, clock_gettime};
 
@@ -40,10 +40,8 @@ pub struct SystemClock {
 
 impl SystemClock {
     pub fn new() -> io::Result<Self> {
-        let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-        Ok(Self {
-            boot_id: boot_id.trim().to_owned(),
-        })
+        let boot_id = procfs::sys::kernel::random::boot_id().map_err(io::Error::other)?;
+        Ok(Self { boot_id })
     }
 }
 

@@ -4,14 +4,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Read as _};
 use std::net::SocketAddr;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use procfs::FromRead as _;
-use procfs::process::{Process, Stat};
+use procfs::process::{LimitValue, Process, Stat, Status};
 
 use super::idle;
 use super::socket_table::{self, Entry};
@@ -99,6 +99,30 @@ fn read_stat(pid: u32) -> Option<Stat> {
     (stat.session >= 0).then_some(stat)
 }
 
+/// Reads `/proc/PID/status`. `Process::status` fails if the process's name is not UTF-8, which
+/// happens when the kernel truncates a name in the middle of a character.
+pub(crate) fn read_status(process: &Process) -> Option<Status> {
+    let mut bytes = Vec::new();
+    let mut file = process.open_relative("status").ok()?;
+    file.read_to_end(&mut bytes).ok()?;
+    Status::from_read(String::from_utf8_lossy(&bytes).as_bytes()).ok()
+}
+
+/// Returns `None` if the process does not exist.
+pub(crate) fn open(pid: u32) -> Option<Process> {
+    Process::new(i32::try_from(pid).ok()?).ok()
+}
+
+/// Returns the process's resident memory.
+pub fn resident_bytes(pid: u32) -> Option<u64> {
+    Some(read_status(&open(pid)?)?.vmrss? * 1024)
+}
+
+/// Whether the process runs with `no_new_privs`, which disables set-user-ID programs.
+pub fn has_no_new_privileges(pid: u32) -> bool {
+    open(pid).and_then(|it| read_status(&it)?.nonewprivs) == Some(1)
+}
+
 /// Opens the file that the process is executing, even if its path now refers to another file.
 pub fn open_executable(pid: u32) -> io::Result<File> {
     File::open(format!("/proc/{pid}/exe"))
@@ -166,25 +190,23 @@ fn read_nul_separated(path: &str) -> Option<Vec<String>> {
 
 /// Returns the process's control group, such as `/system.slice/aegis.service`.
 pub fn control_group(pid: u32) -> Option<String> {
-    let text = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let groups = open(pid)?.cgroups().ok()?.into_iter();
     // cgroup v2 has a single `0::` line, and v1 has a named systemd hierarchy. If both are present,
     // one of them is just `/`, so the longer path is the right one.
-    let lines = text
-        .lines()
-        .filter(|line| line.starts_with("0::/") || line.contains(":name=systemd:"));
-    let groups = lines.filter_map(|line| line.splitn(3, ':').nth(2));
-    groups.max_by_key(|group| group.len()).map(str::to_owned)
+    groups
+        .filter(|group| group.hierarchy == 0 || group.controllers == ["name=systemd"])
+        .map(|group| group.pathname)
+        .max_by_key(String::len)
 }
 
 /// Returns the process's user and groups, and its soft limit on open files.
 pub fn owner_and_file_limit(pid: u32) -> Option<(Owner, Option<u64>)> {
     let owner = users::of_process(pid)?;
-    let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
-    let open_files = limits
-        .lines()
-        .find_map(|line| line.strip_prefix("Max open files"))?;
-    let open_files = open_files.split_ascii_whitespace().next()?;
-    Some((owner, open_files.parse().ok()))
+    let open_files = match open(pid)?.limits().ok()?.max_open_files.soft_limit {
+        LimitValue::Value(limit) => Some(limit),
+        LimitValue::Unlimited => None,
+    };
+    Some((owner, open_files))
 }
 
 /// Returns `pid` or one of its descendants, whichever is executing one of `programs`. Descendants
@@ -203,9 +225,7 @@ pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
 /// their own files, but it can miss a child, and finds none without `CONFIG_PROC_CHILDREN`.
 pub fn descendants(pid: u32) -> Vec<u32> {
     let children = |pid: &u32| {
-        let tasks = i32::try_from(*pid)
-            .ok()
-            .and_then(|it| Process::new(it).ok()?.tasks().ok());
+        let tasks = open(*pid).and_then(|it| it.tasks().ok());
         let tasks = tasks.into_iter().flatten().flatten();
         Vec::from_iter(tasks.flat_map(|it| it.children().unwrap_or_default()))
     };
@@ -407,14 +427,30 @@ mod tests {
     use crate::process::own_process::passed_in_own_process;
 
     #[test]
-    fn reads_stat_with_parentheses_and_invalid_utf8_in_name() {
+    fn reads_process_with_parentheses_and_invalid_utf8_in_name() {
         let check = || {
             rustix::thread::set_name(c"a) (b \xff").unwrap();
             let thread = u32::try_from(rustix::thread::gettid().as_raw_pid()).unwrap();
             assert!(start_ticks(thread).is_some());
             assert_eq!(parent(thread), parent(std::process::id()));
+            assert!(resident_bytes(thread) > Some(1 << 20));
+            assert!(owner_and_file_limit(thread).is_some());
+            rustix::thread::set_no_new_privs(true).unwrap();
+            assert!(has_no_new_privileges(thread));
         };
         std::thread::spawn(check).join().unwrap();
+    }
+
+    #[test]
+    fn process_that_exits_during_a_read_is_absent() {
+        let mut child = std::process::Command::new("true").spawn().unwrap();
+        let pid = child.id();
+        let process = open(pid).unwrap();
+        child.wait().unwrap();
+        assert!(read_status(&process).is_none());
+        assert_eq!(resident_bytes(pid), None);
+        assert_eq!(control_group(pid), None);
+        assert!(owner_and_file_limit(pid).is_none());
     }
 
     /// systemd runs the daemon in its own mount namespace. If such a process were missed, `doctor`
@@ -478,6 +514,7 @@ mod tests {
         let (owner, open_files) = owner_and_file_limit(own_pid).unwrap();
         assert_eq!(owner.user, rustix::process::getuid().as_raw());
         assert!(open_files > Some(0));
+        assert!(control_group(own_pid).unwrap().starts_with('/'));
         let program = std::env::current_exe().unwrap();
         assert_eq!(find_in_process_tree(own_pid, &[program]), Some(own_pid));
     }

@@ -5,8 +5,6 @@
 //! With the `replay` feature, which makes test runs deterministic, it reads a simulated clock
 //! instead.
 
-#[cfg(not(feature = "replay"))]
-use std::fs;
 use std::io;
 
 use aegis_updates_model::base::digest::Digest;
@@ -22,8 +20,8 @@ pub struct BootClock(Digest);
 impl BootClock {
     #[cfg(not(feature = "replay"))]
     pub fn read() -> io::Result<Self> {
-        let id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?;
-        Ok(Self(Digest::of(id.trim().as_bytes())))
+        let id = procfs::sys::kernel::random::boot_id().map_err(io::Error::other)?;
+        Ok(Self(Digest::of(id.as_bytes())))
     }
 
     /// Uses a fixed boot ID, so that a replayed run is the same on every host.

@@ -3,9 +3,9 @@
 use std::process::Command;
 
 use procfs::ProcError;
-use procfs::process::Process;
 
 use super::session::Owner;
+use crate::process::proc;
 
 /// The overflow group, `nogroup`.
 const NO_GROUP: u32 = 65_534;
@@ -38,10 +38,10 @@ pub(crate) const fn without_groups(user: u32) -> Owner {
 pub fn of_process(pid: u32) -> Option<Owner> {
     const AT_UID: u64 = 11;
     const AT_GID: u64 = 13;
-    let process = Process::new(i32::try_from(pid).ok()?).ok()?;
+    let process = proc::open(pid)?;
     // This has the real IDs at the time of `execve`. Programs such as `sudo` change them later.
     let at_start = process.auxv();
-    let status = process.status().ok()?;
+    let status = proc::read_status(&process)?;
     let (user, group) = match at_start {
         _ if status.euid != 0 => (status.euid, status.egid),
         Ok(values) => {

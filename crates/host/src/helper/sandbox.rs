@@ -14,6 +14,7 @@ use aegis_updates_host_managers::{read_start, systemd};
 use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::{Owner, as_user, files, proc, run_ip, run_tool, tool_command};
 use aegis_updates_model::data::error::DataError;
+use procfs::{Current as _, Meminfo};
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
@@ -41,9 +42,8 @@ pub struct Confinement {
 impl Confinement {
     /// Reads the restrictions of a running process.
     pub(crate) fn of(pid: u32) -> Self {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let mut confinement = Self {
-            no_new_privileges: status.lines().any(|line| line == "NoNewPrivs:\t1"),
+            no_new_privileges: proc::has_no_new_privileges(pid),
             credentials: systemd::credential_sources(pid),
             ..Self::default()
         };
@@ -189,7 +189,7 @@ pub(crate) fn available_memory() -> Option<u64> {
     let root = Path::new("/sys/fs/cgroup");
     let groups = Path::new(group.trim_start_matches('/')).ancestors();
     let free_in_groups = groups.filter_map(|group| free_in_group(&root.join(group)));
-    let free_on_host = read_kilobytes("/proc/meminfo", "MemAvailable:");
+    let free_on_host = Meminfo::current().ok().and_then(|it| it.mem_available);
     free_in_groups.chain(free_on_host).min()
 }
 
@@ -205,13 +205,6 @@ fn free_in_group(group: &Path) -> Option<u64> {
         number(bytes).filter(|_| name == "active_file" || name == "inactive_file")
     });
     Some(limit.saturating_sub(used.saturating_sub(cached.sum())))
-}
-
-/// Reads a size from a `/proc` file, and returns it in bytes.
-pub(crate) fn read_kilobytes(path: &str, label: &str) -> Option<u64> {
-    let text = fs::read_to_string(path).ok()?;
-    let value = text.lines().find_map(|line| line.strip_prefix(label))?;
-    Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
 }
 
 #[cfg(test)]
@@ -231,5 +224,10 @@ mod tests {
         assert_eq!(free_in_group(group.path()), None);
         write("memory.max", "1000\n");
         assert_eq!(free_in_group(group.path()), Some(400));
+    }
+
+    #[test]
+    fn available_memory_is_in_bytes() {
+        assert!(available_memory() > Some(64 << 20));
     }
 }

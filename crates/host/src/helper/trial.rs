@@ -89,11 +89,6 @@ impl Step {
     }
 }
 
-/// Returns the resident memory of a process.
-pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
-    sandbox::read_kilobytes(&format!("/proc/{pid}/status"), "VmRSS:")
-}
-
 /// Copies the data, runs this program again inside the namespaces, and removes the copy. The trial
 /// is cancelled once `is_wanted` returns false.
 pub(crate) async fn run(

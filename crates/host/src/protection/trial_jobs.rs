@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host_os::run_blocking;
+use aegis_updates_host_os::{proc, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::task::DataTask;
@@ -74,7 +74,7 @@ impl Session<'_> {
             memory_bytes: self
                 .state
                 .running()
-                .and_then(|it| trial::resident_bytes(it.pid)),
+                .and_then(|it| proc::resident_bytes(it.pid)),
             start_timeout: task.start_timeout,
             stop_timeout: task.stop_timeout,
         })

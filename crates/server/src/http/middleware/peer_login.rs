@@ -3,8 +3,7 @@
 //! It reads the kernel's login UID, which `sudo` does not change. The name identifies the operator
 //! and grants no permissions.
 
-use std::fs;
-
+use procfs::process::Process;
 use tokio::net::UnixStream;
 use tokio::process::Command;
 
@@ -16,8 +15,7 @@ const UNSET_LOGIN_UID: u32 = u32::MAX;
 pub(crate) async fn login_name(stream: &UnixStream) -> Option<String> {
     let pid = stream.peer_cred().ok()?.pid()?;
     // procfs is served from memory, so this read does not block on a disk.
-    let text = fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?;
-    let uid: u32 = text.trim().parse().ok()?;
+    let uid = Process::new(pid).ok()?.loginuid().ok()?;
     if uid == 0 || uid == UNSET_LOGIN_UID {
         return None;
     }
