@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
+use pem::{EncodeConfig, LineEnding, Pem};
 use rustls::RootCertStore;
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::aws_lc_rs;
@@ -14,9 +15,6 @@ use x509_parser::extensions::GeneralName;
 
 use super::{Authority, Credentials, Error, failed, fingerprint};
 
-const BLOCK_BEGINS: &str = "-----BEGIN ";
-const BLOCK_ENDS: &str = "-----END ";
-
 impl Credentials {
     /// Returns the fingerprint of the trusted CA that signed this member's certificate, if there is
     /// one. If several have the same name and key, returns the first.
@@ -24,7 +22,7 @@ impl Credentials {
         // Verify as of the certificate's last valid moment, so that the current time does not
         // matter.
         let expires_at = expiry(&self.certificate_pem)?;
-        let authorities = pem_blocks(&self.authority_pem);
+        let authorities = certificates(&self.authority_pem);
         let is_issuer =
             |authority: &&String| is_signed_by(&self.certificate_pem, authority, expires_at);
         fingerprint(authorities.iter().find(is_issuer)?).ok()
@@ -37,7 +35,7 @@ impl Credentials {
     pub fn replace_certificate(&mut self, certificate_pem: String, issuer: [u8; 32]) {
         self.certificate_pem = certificate_pem;
         if self.issuer() != Some(issuer) {
-            let mut authorities = pem_blocks(&self.authority_pem);
+            let mut authorities = certificates(&self.authority_pem);
             authorities.sort_by_key(|pem| fingerprint(pem) != Ok(issuer));
             self.authority_pem = authorities.concat();
         }
@@ -50,7 +48,7 @@ impl Credentials {
 
     /// Returns the PEM certificate of the trusted CA with this fingerprint.
     pub fn trusted(&self, authority: [u8; 32]) -> Option<String> {
-        let mut authorities = pem_blocks(&self.authority_pem).into_iter();
+        let mut authorities = certificates(&self.authority_pem).into_iter();
         authorities.find(|pem| fingerprint(pem) == Ok(authority))
     }
 }
@@ -100,7 +98,7 @@ pub fn expiry(certificate_pem: &str) -> Option<SystemTime> {
 
 /// Returns the earliest expiry time of the certificates in a chain or a list of CAs.
 pub fn earliest_expiry(pem: &str) -> Option<SystemTime> {
-    pem_blocks(pem)
+    certificates(pem)
         .iter()
         .filter_map(|block| expiry(block))
         .min()
@@ -126,19 +124,14 @@ pub fn names_host(certificate_pem: &str, host: &str) -> bool {
     })
 }
 
-/// Splits `pem` into its blocks and discards any text between them.
-pub(super) fn pem_blocks(pem: &str) -> Vec<String> {
-    let mut blocks = Vec::new();
-    let mut block = String::new();
-    for line in pem.lines().map(str::trim_end) {
-        if line.starts_with(BLOCK_BEGINS) {
-            block.clear();
-        }
-        block.push_str(line);
-        block.push('\n');
-        if line.starts_with(BLOCK_ENDS) {
-            blocks.push(std::mem::take(&mut block));
-        }
-    }
-    blocks
+/// Returns each certificate in `pem` as a PEM block of its own. Skips other and malformed blocks.
+pub(super) fn certificates(pem: &str) -> Vec<String> {
+    let blocks = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+    blocks.map(|der| encode_pem("CERTIFICATE", &der)).collect()
+}
+
+/// Encodes a PEM block in the layout that rcgen and OpenSSL write.
+pub(super) fn encode_pem(label: &str, der: &[u8]) -> String {
+    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+    pem::encode_config(&Pem::new(label, der), config)
 }

@@ -22,7 +22,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SigningKey,
 };
-use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::pem::{PemObject, SectionKind};
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
 use sha2::{Digest, Sha256};
 use x509_parser::certification_request::X509CertificationRequest;
@@ -107,8 +107,7 @@ impl Authority {
     pub fn import(certificate_pem: &str, key_pem: &str, now: SystemTime) -> Result<Self, Error> {
         let key = signing::parse_key(key_pem)?;
         // One file may hold both the certificate and the key.
-        let mut blocks = chain::pem_blocks(certificate_pem);
-        blocks.retain(|block| block.starts_with("-----BEGIN CERTIFICATE-----"));
+        let blocks = chain::certificates(certificate_pem);
         let [certificate_pem] = blocks.as_slice() else {
             let block_count = blocks.len();
             return Err(Error(format!(
@@ -208,12 +207,15 @@ impl Authority {
     /// Loads the CAs whose keys this host holds. A voter has one, or two during a CA rotation.
     pub fn load(dir: &Path) -> Result<Vec<Self>, Error> {
         let text = files::read(&dir.join(AUTHORITY_KEYS))?.unwrap_or_default();
-        // The file alternates between certificates and their keys.
-        let pairs = chain::pem_blocks(&text);
-        let pairs = pairs.chunks_exact(2).filter_map(|pair| match pair {
-            [certificate_pem, key_pem] => Some(Self {
-                certificate_pem: certificate_pem.clone(),
-                key_pem: key_pem.clone(),
+        // The file alternates between certificates and their keys. A damaged pair is skipped.
+        let blocks = Vec::from_iter(<(SectionKind, Vec<u8>)>::pem_slice_iter(text.as_bytes()));
+        let pairs = blocks.windows(2).filter_map(|pair| match pair {
+            [
+                Ok((SectionKind::Certificate, certificate)),
+                Ok((SectionKind::PrivateKey, key)),
+            ] => Some(Self {
+                certificate_pem: chain::encode_pem("CERTIFICATE", certificate),
+                key_pem: chain::encode_pem("PRIVATE KEY", key),
             }),
             _ => None,
         });

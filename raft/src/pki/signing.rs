@@ -4,13 +4,13 @@
 //! attribute type, so it cannot reproduce a name such as `DC=com, DC=example`. It therefore builds
 //! a draft, into which this module copies the CA's encoded subject.
 
-use pem::{EncodeConfig, LineEnding, Pem};
+use pem::Pem;
 use rcgen::{CertificateParams, Issuer, KeyIdMethod, KeyPair, PublicKeyData, SigningKey};
-use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::extensions::ParsedExtension;
 
-use super::chain::pem_blocks;
+use super::chain::encode_pem;
 use super::{Authority, Error, failed};
 
 /// The position of `issuer` in a version 3 `TBSCertificate` (RFC 5280, section 4.1).
@@ -20,17 +20,22 @@ const ISSUER_FIELD: usize = 3;
 /// `EC PARAMETERS` that `openssl ecparam -genkey` writes first.
 pub(super) fn parse_key(pem: &str) -> Result<KeyPair, Error> {
     let invalid = failed("parse the CA key");
-    let blocks = pem_blocks(pem);
-    let key = blocks.iter().find(|it| it.ends_with("PRIVATE KEY-----\n"));
-    let key = key.ok_or_else(|| invalid("the file contains no private key in PEM format"))?;
-    if key.contains("BEGIN ENCRYPTED") || key.contains("Proc-Type: 4,ENCRYPTED") {
-        return Err(invalid(
-            "it is encrypted; decrypt it with `openssl pkey -in FILE -out DECRYPTED_FILE`",
-        ));
-    }
-    KeyPair::from_pem(key).map_err(|_| {
+    let Some(key) = PrivateKeyDer::pem_slice_iter(pem.as_bytes()).find_map(Result::ok) else {
+        let blocks = pem::parse_many(pem).unwrap_or_default();
+        return Err(invalid(if blocks.iter().any(is_encrypted_key) {
+            "it is encrypted; decrypt it with `openssl pkey -in FILE -out DECRYPTED_FILE`"
+        } else {
+            "the file contains no valid private key in PEM format"
+        }));
+    };
+    KeyPair::try_from(key.secret_der()).map_err(|_| {
         invalid("expected ECDSA (P-256, P-384 or P-521), Ed25519, or RSA with at least 2048 bits")
     })
+}
+
+/// PKCS #8 marks encryption in the label, and OpenSSL's traditional format in a header.
+fn is_encrypted_key(block: &Pem) -> bool {
+    block.tag() == "ENCRYPTED PRIVATE KEY" || block.headers().get("Proc-Type").is_some()
 }
 
 /// Returns a PEM certificate for `public_key`, signed by `authority`.
@@ -54,8 +59,7 @@ pub(super) fn sign(
         .signed_by(public_key, &Issuer::new(issuer, &key))
         .map_err(failed("sign the certificate"))?;
     let signed = replace_issuer(draft.der(), ca.subject().as_raw(), &key)?;
-    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
-    Ok(pem::encode_config(&Pem::new("CERTIFICATE", signed), config))
+    Ok(encode_pem("CERTIFICATE", &signed))
 }
 
 /// Replaces the issuer of a DER certificate that `key` signed, and signs it again.

@@ -192,3 +192,37 @@ fn certificate_names_only_its_hosts() {
         }
     }
 }
+
+#[test]
+fn import_reads_one_file_with_crlf_and_other_blocks() {
+    let ca = Authority::create("a", fixed_time()).unwrap();
+    let parameters = "-----BEGIN EC PARAMETERS-----\nAAAA\n-----END EC PARAMETERS-----\n";
+    let text = format!("# CA\n{parameters}{}\n{}", ca.key_pem, ca.certificate_pem);
+    let text = text.replace('\n', " \r\n");
+    assert!(Authority::import(&text, &text, fixed_time()).unwrap() == ca);
+}
+
+#[test]
+fn import_explains_an_unusable_key() {
+    let ca = Authority::create("a", fixed_time()).unwrap();
+    let headers = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n";
+    for (label, headers, cause) in [
+        ("ENCRYPTED PRIVATE KEY", "", "is encrypted"),
+        ("EC PRIVATE KEY", headers, "is encrypted"),
+        ("PRIVATE KEY", "", "expected ECDSA"),
+        ("PUBLIC KEY", "", "no valid private key"),
+    ] {
+        let key = format!("-----BEGIN {label}-----\n{headers}AAAA\n-----END {label}-----\n");
+        let error = Authority::import(&ca.certificate_pem, &key, fixed_time()).unwrap_err();
+        assert!(error.to_string().contains(cause), "{label}: {error}");
+    }
+}
+
+#[test]
+fn damaged_ca_key_does_not_hide_the_other_ca() {
+    let dir = TempDir::new().unwrap();
+    let [mut old, new] = ["a", "b"].map(|name| Authority::create(name, fixed_time()).unwrap());
+    old.key_pem = old.key_pem.replacen('\n', "\n!", 1);
+    Authority::save(&[old, new.clone()], dir.path()).unwrap();
+    assert!(Authority::load(dir.path()).unwrap() == [new]);
+}

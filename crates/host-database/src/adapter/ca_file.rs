@@ -10,6 +10,9 @@ use aegis_updates_host_os::{MutexExt as _, files, run_blocking};
 use aegis_updates_http_client::{
     TlsTrust, TrustSource, TrustedCertificates, is_invalid_certificate, root_cause,
 };
+use pem::{EncodeConfig, LineEnding, Pem, encode_config};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use super::reloaded::Reloaded;
 use super::{Error, request};
@@ -97,14 +100,26 @@ impl TrustSource for Source {
 fn read(path: &Path) -> Result<String, Error> {
     request::load_pem("ca_file", path, |pem| {
         TrustedCertificates::from_pem(pem, None)?;
-        let text = String::from_utf8_lossy(pem);
-        let mut is_certificate = false;
-        let lines = text.split_inclusive(['\n', '\r']).filter(|line| {
-            if let Some(label) = line.strip_prefix("-----BEGIN ") {
-                is_certificate = label.starts_with("CERTIFICATE-");
-            }
-            is_certificate
-        });
-        Ok(lines.collect())
+        let certificates = CertificateDer::pem_slice_iter(pem).flatten();
+        let blocks = certificates.map(|der| Pem::new("CERTIFICATE", &*der));
+        let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
+        Ok(blocks.map(|it| encode_config(&it, config)).collect())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_certificates_are_read_from_concatenated_files() {
+        let block =
+            |label, body| format!("-----BEGIN {label}-----\n{body}\n-----END {label}-----\n");
+        let [first, second] = ["AAAA", "BBBB"].map(|body| block("CERTIFICATE", body));
+        let key = block("PRIVATE KEY", "CCCC");
+        let text = format!("\u{feff}{first}{key}\u{feff}{second}").replace('\n', "\r\n");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, text).unwrap();
+        assert_eq!(read(file.path()).unwrap(), first + &second);
+    }
 }
