@@ -1,11 +1,12 @@
 //! Recognizes compression formats by their magic numbers, and decompresses them.
 
-use std::io::{self, BufRead, BufReader, Chain, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use bzip2::read::MultiBzDecoder;
 use flate2::read::MultiGzDecoder;
 use lzma_rust2::XzReader;
-use ruzstd::decoding::{FrameDecoder, StreamingDecoder};
+use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
 /// Enough for a tar header, the longest signature.
 pub(crate) const SIGNATURE_SIZE: usize = 512;
@@ -40,7 +41,10 @@ impl Compression {
     pub(crate) fn decoder(self, input: Stream<'_>) -> Stream<'_> {
         match self {
             Self::Gzip => Box::new(MultiGzDecoder::new(input)),
-            Self::Zstandard => Box::new(ZstandardFrames::Between(BufReader::new(input))),
+            Self::Zstandard => Box::new(MultiZstdDecoder {
+                input: BufReader::new(input),
+                frame: FrameDecoder::new(),
+            }),
             Self::Xz => Box::new(XzReader::new(input, true)),
             Self::Bzip2 => Box::new(MultiBzDecoder::new(input)),
         }
@@ -65,52 +69,60 @@ pub(crate) fn decompress(mut stream: Stream<'_>) -> io::Result<(Vec<u8>, Stream<
     }
 }
 
-/// Decodes one frame. Its input starts with the magic number, which has already been consumed.
-type Frame<R> = StreamingDecoder<Chain<Cursor<[u8; 4]>, R>, FrameDecoder>;
-
-/// Decodes a sequence of Zstandard frames. `StreamingDecoder` ends after one.
-enum ZstandardFrames<R: BufRead> {
-    Between(R),
-    Inside(Box<Frame<R>>),
-    Failed,
+/// Decodes concatenated Zstandard frames. ruzstd's `StreamingDecoder` ends after the first, and its
+/// `decode_all` needs the whole archive in memory.
+struct MultiZstdDecoder<R> {
+    input: R,
+    frame: FrameDecoder,
 }
 
-impl<R: BufRead> ZstandardFrames<R> {
-    fn next_frame(mut input: R) -> io::Result<Self> {
-        let mut word = [0; 4];
-        input.read_exact(&mut word)?;
-        if let [0x50..=0x5f, 0x2a, 0x4d, 0x18] = word {
-            input.read_exact(&mut word)?;
-            let length = u32::from_le_bytes(word).into();
-            io::copy(&mut input.by_ref().take(length), &mut io::sink())?;
-            return Ok(Self::Between(input));
+impl<R: BufRead> Read for MultiZstdDecoder<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let Self { input, frame } = self;
+        while frame.can_collect() == 0 {
+            if !frame.is_finished() {
+                let decoded =
+                    frame.decode_blocks(&mut *input, BlockDecodingStrategy::UptoBlocks(1));
+                decoded.map_err(io::Error::other)?;
+            } else if input.fill_buf()?.is_empty() {
+                break;
+            } else {
+                match frame.init(&mut *input) {
+                    Err(FrameDecoderError::ReadFrameHeaderError(
+                        ReadFrameHeaderError::SkipFrame { length, .. },
+                    )) => {
+                        io::copy(&mut input.take(length.into()), &mut io::sink())?;
+                    }
+                    started => started.map_err(io::Error::other)?,
+                }
+            }
         }
-        let frame = StreamingDecoder::new(Cursor::new(word).chain(input));
-        Ok(Self::Inside(Box::new(frame.map_err(io::Error::other)?)))
+        frame.read(buffer)
     }
 }
 
-impl<R: BufRead> Read for ZstandardFrames<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        while !buffer.is_empty() {
-            *self = match std::mem::replace(self, Self::Failed) {
-                Self::Inside(mut frame) => match frame.read(buffer)? {
-                    0 => Self::Between(frame.into_inner().into_inner().1),
-                    read => {
-                        *self = Self::Inside(frame);
-                        return Ok(read);
-                    }
-                },
-                Self::Between(mut input) => {
-                    if input.fill_buf()?.is_empty() {
-                        *self = Self::Between(input);
-                        break;
-                    }
-                    Self::next_frame(input)?
-                }
-                Self::Failed => return Err(io::Error::other("the Zstandard stream is corrupt")),
-            };
-        }
-        Ok(0)
+#[cfg(test)]
+mod tests {
+    use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+
+    use super::*;
+
+    #[test]
+    fn zstandard_frames_are_joined_and_skippable_ones_ignored() {
+        let read = |bytes: &[u8]| io::read_to_string(decompress(Box::new(bytes))?.1);
+        let frame = |text: &str| compress_to_vec(text.as_bytes(), CompressionLevel::Fastest);
+        let skippable = b"\x50\x2a\x4d\x18\x02\0\0\0ab".as_slice();
+        let long = "block ".repeat(50_000);
+        let frames = [
+            skippable,
+            &frame(&long),
+            skippable,
+            &frame(""),
+            &frame("end"),
+        ]
+        .concat();
+        assert_eq!(read(&frames).unwrap(), long + "end");
+        read(&frames[..frames.len() - 1]).unwrap_err();
+        read(&[frames.as_slice(), b"garbage"].concat()).unwrap_err();
     }
 }
