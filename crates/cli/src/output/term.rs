@@ -13,7 +13,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::OnceLock;
 
 use aegis_updates_model::base::address::redact_urls;
-use aegis_updates_model::base::text::strip_escapes;
+use aegis_updates_model::base::text::plain_text;
 
 use super::report;
 use crate::exit_code::Exit;
@@ -29,7 +29,7 @@ pub fn sanitize(text: &str) -> String {
         let is_bidi_control = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
         (c.is_control() && c != '\n' && c != '\t') || is_bidi_control
     };
-    redact_urls(&strip_escapes(text)).replace(is_unsafe, " ")
+    redact_urls(&plain_text(text)).replace(is_unsafe, " ")
 }
 
 /// Prints one or more lines for humans to stdout.

@@ -7,7 +7,7 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_model::base::text::strip_escapes;
+use aegis_updates_model::base::text::plain_text;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -159,7 +159,7 @@ fn last_line(output: &mut File) -> Option<String> {
         .ok()?;
     let mut tail = Vec::new();
     output.take(TAIL_BYTES).read_to_end(&mut tail).ok()?;
-    let text = strip_escapes(&String::from_utf8_lossy(&tail));
+    let text = plain_text(&String::from_utf8_lossy(&tail));
     let line = text.lines().rev().map(str::trim);
     let line = line.into_iter().find(|line| !line.is_empty())?;
     Some(line.chars().take(LAST_LINE_MAX_CHARS).collect())

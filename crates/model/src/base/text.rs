@@ -10,6 +10,8 @@
 //!
 //! A quoted line never contains `»` or ` | `, so `released_text::split_log` can separate the two again.
 
+use anstream::adapter::strip_str;
+
 /// Implements `Serialize` through `Display` and `Deserialize` through `FromStr`. A parse error
 /// becomes a deserialization error.
 #[macro_export]
@@ -78,33 +80,17 @@ pub(crate) const LOG_SEPARATOR: &str = " | ";
 /// The number of characters kept of each quoted log line.
 const LOG_LINE_MAX: usize = 160;
 
-/// Removes whole terminal escape sequences, such as colour codes. An unterminated sequence never
-/// hides the following lines.
-pub fn strip_escapes(text: &str) -> String {
-    let mut parts = text.split('\x1b');
-    let mut plain = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        plain.push_str(if part.starts_with(']') {
-            // A title or link ends at a bell or at the next escape.
-            let rest = part.trim_start_matches(|c: char| !c.is_control());
-            rest.strip_prefix('\x07').unwrap_or(rest)
-        } else {
-            // Any other sequence consists of parameters and one final character.
-            let rest = match part.strip_prefix('[') {
-                Some(rest) => rest.trim_start_matches(|c: char| matches!(c, ' '..='?')),
-                None => part.trim_start_matches(|c: char| matches!(c, ' '..='/')),
-            };
-            rest.strip_prefix(|c: char| c.is_ascii_graphic())
-                .unwrap_or(rest)
-        });
-    }
-    plain
+/// Removes terminal escape sequences, such as colour codes, and ASCII control characters other than
+/// whitespace. Each line is handled separately, so an unterminated sequence hides no later line.
+pub fn plain_text(text: &str) -> String {
+    let lines = text.split('\n').map(|line| strip_str(line).to_string());
+    Vec::from_iter(lines).join("\n")
 }
 
 /// Quotes log lines for a failure message. Returns `None` if all are blank.
 pub fn quote_log(lines: &[String]) -> Option<String> {
     let printable = |line: &String| {
-        let plain = strip_escapes(line).replace(char::is_control, " ");
+        let plain = plain_text(line).replace(char::is_control, " ");
         let plain = plain.replace(LOG_END, ">").replace(" |", " ¦");
         plain.trim().chars().take(LOG_LINE_MAX).collect::<String>()
     };
@@ -129,9 +115,10 @@ mod tests {
                 "12:00  WARN [5ms]",
             ),
             ("a\x1b]0;title\x07b\x1b]8;;url\x1b\\c\x1b(Bd", "abcd"),
-            ("a\x1b]cut\nb\x1b[3\nc\x1bé\x1b", "a\nb\ncé"),
+            ("a\x1b]cut\nb\x1b[3\ncé\x1b", "a\nb\ncé"),
+            ("a\x07\tb\x1bé\r\n", "a\tb\r\n"),
         ] {
-            assert_eq!(strip_escapes(text), expected);
+            assert_eq!(plain_text(text), expected);
         }
     }
 

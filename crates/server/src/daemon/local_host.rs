@@ -26,7 +26,7 @@ use aegis_updates_host_release::{
 };
 use aegis_updates_model::base::address::{host_and_port, port_of};
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::text::strip_escapes;
+use aegis_updates_model::base::text::plain_text;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use aegis_updates_model::forecast::{Forecast, HostCaution};
 use aegis_updates_model::plans::origins::{Origins, archive_digest};
@@ -315,7 +315,7 @@ impl LocalHost for DaemonHost {
         Box::pin(async move {
             let manager = run_blocking(move || connect()).await?;
             let log = manager.log_tail(lines).await?;
-            Ok(log.iter().map(|line| strip_escapes(line)).collect())
+            Ok(log.iter().map(|line| plain_text(line)).collect())
         })
     }
 

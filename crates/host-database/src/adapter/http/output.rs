@@ -1,6 +1,6 @@
 //! The body of an HTTP response or the output of a command, parsed for conditions.
 
-use aegis_updates_model::base::text::strip_escapes;
+use aegis_updates_model::base::text::plain_text;
 use serde_json::{Map, Value};
 
 use super::condition::text_at;
@@ -75,7 +75,7 @@ fn parse_lines(text: &str) -> Value {
 
 /// Reduces `text` to one short line without control characters or `secrets`.
 pub(super) fn quote(text: &str, secrets: &[String]) -> String {
-    let mut text = strip_escapes(text);
+    let mut text = plain_text(text);
     for secret in secrets.iter().filter(|it| it.len() >= SECRET_MIN_LEN) {
         text = text.replace(secret.as_str(), "(hidden)");
     }
