@@ -1,8 +1,7 @@
 //! Finds the databases that are running on this host, and describes each as seen through `/proc`.
 //! All functions block.
 
-use std::io::{self, Read as _, Write as _};
-use std::net::{IpAddr, Ipv4Addr, TcpStream};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -11,6 +10,7 @@ use aegis_updates_host_managers::{DetectedManager, detect_manager};
 use aegis_updates_host_os::{Launch, proc};
 use anyhow::{Context as _, bail};
 
+use super::http;
 use super::profile::{Profile, is_loopback};
 use crate::config::Config;
 use crate::daemon::host;
@@ -19,7 +19,6 @@ use crate::daemon::host;
 const BINARY_NAME: &str = "aegis-server";
 const DEFAULT_PORT: u16 = 9090;
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
-const RESPONSE_MAX_BYTES: u64 = 1 << 20;
 
 pub(crate) struct RunningDatabase {
     pub pid: u32,
@@ -163,23 +162,15 @@ impl RunningDatabase {
         name.starts_with(BINARY_NAME)
             || has_database_name(self.pid)
             || self.tls_certificate().is_some()
-            || self
-                .get("/health", HEALTH_TIMEOUT)
-                .is_ok_and(|it| it.contains("\"status\"") && it.contains("\"version\""))
+            || http::get(self.address(), "/health", HEALTH_TIMEOUT).is_ok_and(|(_, body)| {
+                let body = String::from_utf8_lossy(&body);
+                body.contains("\"status\"") && body.contains("\"version\"")
+            })
     }
 
-    /// Sends a request without TLS or a login, and returns the response with its headers.
-    pub(super) fn get(&self, path: &str, timeout: Duration) -> io::Result<String> {
-        let mut stream = TcpStream::connect((bound_ip(&self.launch.arguments), self.port))?;
-        stream.set_read_timeout(Some(timeout))?;
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes())?;
-        let mut response = String::new();
-        stream
-            .take(RESPONSE_MAX_BYTES)
-            .read_to_string(&mut response)?;
-        Ok(response)
+    /// Returns the address that it listens on if it is Aegis.
+    pub(super) fn address(&self) -> SocketAddr {
+        SocketAddr::new(bound_ip(&self.launch.arguments), self.port)
     }
 
     /// Returns whether `path` leads to the file that the database is executing.

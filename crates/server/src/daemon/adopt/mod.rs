@@ -9,6 +9,7 @@
 mod claims;
 pub(crate) mod credentials;
 mod discovery;
+mod http;
 mod manual_steps;
 mod naming;
 mod node;

@@ -10,11 +10,13 @@ use aegis_updates_host_os::{is_local_address, proc};
 use aegis_updates_model::base::address::host_of;
 use anyhow::{anyhow, bail};
 use futures_util::future::join_all;
+use reqwest::StatusCode;
 use serde::Deserialize;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::discovery::RunningDatabase;
+use super::http;
 use crate::config::Listen;
 
 /// Aegis stalls for seconds while it saves its data.
@@ -119,9 +121,13 @@ fn joined_peers(database: &RunningDatabase) -> anyhow::Result<Vec<Peer>> {
         return Ok(Vec::new());
     }
     let port = database.port;
-    let response = database.get("/api/v1/cluster/peers", PEER_LIST_TIMEOUT);
+    let response = http::get(
+        database.address(),
+        "/api/v1/cluster/peers",
+        PEER_LIST_TIMEOUT,
+    );
     let response = response.map_err(anyhow::Error::from);
-    let mut peers = response.and_then(|it| parse_peers(&it)).map_err(|why| {
+    let mut peers = response.and_then(|(status, body)| parse_peers(status, &body)).map_err(|why| {
         anyhow!(
             "failed to read the peers of the database on port {port}: {why:#}. Nothing was changed. Repeat \
              the command once the database responds"
@@ -144,14 +150,12 @@ struct Peer {
 }
 
 /// Parses an HTTP response with Aegis's peer list.
-fn parse_peers(response: &str) -> anyhow::Result<Vec<Peer>> {
-    let (head, body) = response.split_once("\r\n\r\n").unwrap_or_default();
-    match head.split(' ').nth(1) {
-        Some("200") => Ok(serde_json::from_str(body)?),
+fn parse_peers(status: StatusCode, body: &[u8]) -> anyhow::Result<Vec<Peer>> {
+    match status {
+        StatusCode::OK => Ok(serde_json::from_slice(body)?),
         // A server that requires a login, or lacks an admin, rejects every join too.
-        Some("401" | "503") => Ok(Vec::new()),
-        Some(status) => bail!("HTTP status {status}"),
-        None => Err(anyhow!("the response is incomplete")),
+        StatusCode::UNAUTHORIZED | StatusCode::SERVICE_UNAVAILABLE => Ok(Vec::new()),
+        _ => bail!("HTTP status {status}"),
     }
 }
 
@@ -201,13 +205,13 @@ mod tests {
     #[test]
     fn unreadable_peer_list_is_not_an_empty_one() {
         let parse =
-            |status: u16, body: &str| parse_peers(&format!("HTTP/1.1 {status} X\r\n\r\n{body}"));
+            |status: u16, body: &str| parse_peers(status.try_into().unwrap(), body.as_bytes());
         let list = r#"[{"id":"b","address":"0.0.0.0:9090"}]"#;
         assert_eq!(parse(200, list).unwrap()[0].address, "0.0.0.0:9090");
         assert!(parse(401, "").unwrap().is_empty());
         parse(429, "[]").unwrap_err();
         parse(200, "[{").unwrap_err();
-        parse_peers("").unwrap_err();
+        parse(302, "[]").unwrap_err();
     }
 
     #[test]

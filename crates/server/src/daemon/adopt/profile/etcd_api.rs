@@ -6,10 +6,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_http_client::{TlsTrust, builder, root_cause};
-use anyhow::anyhow;
-use reqwest::StatusCode;
+use aegis_updates_http_client::TlsTrust;
+use reqwest::{Client, StatusCode};
 
+use crate::daemon::adopt::http;
 use crate::daemon::login::read_trust;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -31,24 +31,15 @@ pub(crate) fn detect(url: &str, ca_file: Option<&Path>) -> anyhow::Result<JsonAp
         None if url.starts_with("https:") => TlsTrust::System,
         None => TlsTrust::NoCertificates,
     };
-    let run = || -> anyhow::Result<JsonApi> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let result = runtime?.block_on(read(url, trust));
-        result.map_err(|error| anyhow!(root_cause(&error)))
-    };
-    // A runtime cannot start on a thread that already runs one.
-    std::thread::scope(|scope| scope.spawn(run).join())
-        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    let requests = async |client| read(&client, url).await.map_err(http::Error::Request);
+    Ok(http::with_client(trust, TIMEOUT, requests)?)
 }
 
-async fn read(url: &str, trust: TlsTrust) -> Result<JsonApi, reqwest::Error> {
-    let client = builder(trust).timeout(TIMEOUT).build()?;
+async fn read(client: &Client, url: &str) -> Result<JsonApi, reqwest::Error> {
     for prefix in PREFIXES {
         let request = client.post(format!("{url}{prefix}kv/range")).body(READ);
         let response = request.send().await?;
-        if response.status() == StatusCode::NOT_FOUND {
+        if response.status() == StatusCode::NOT_FOUND || response.status().is_redirection() {
             continue;
         }
         let Err(error) = response.error_for_status_ref() else {
