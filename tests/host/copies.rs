@@ -295,7 +295,7 @@ fn binary_and_its_companions_are_neither_copied_nor_restored() {
         for name in [&binary, &lock, &settings] {
             fixture.write(name, "old");
         }
-        // Earlier releases copied these files.
+        // A copy that contains these files must not restore them.
         let saved = fixture.copy();
         fs::remove_file(fixture.path(&lock)).unwrap();
         for name in [&binary, &prepared, &settings] {

@@ -62,4 +62,5 @@ pub use self::copies::{
 pub mod testing {
     pub use crate::adapter::{Flush, PeerView};
     pub use crate::copies::SavedFiles;
+    pub use crate::copies::store::Manifest;
 }

@@ -4,7 +4,8 @@
 //! the host crate for its built-in supervisor. The host state machine decides when to stop the database
 //! and which binary to start.
 
-#![warn(unreachable_pub)]
+// Without `testing`, the items that only it exports are unreachable.
+#![cfg_attr(feature = "testing", warn(unreachable_pub))]
 
 mod clients;
 mod commands;
@@ -75,4 +76,12 @@ pub mod systemd {
         SECRETS_UNIT_PREFIX, Sight, Systemd, drop_in_command, systemctl, unit_of,
         words as split_words,
     };
+}
+
+/// What only the tests of other crates use.
+#[cfg(feature = "testing")]
+pub mod testing {
+    pub use crate::external::stop_record::Request as StopRequest;
+    pub use crate::service::pm2::migration::was_overwritten;
+    pub use crate::service::pm2::program::executable_of;
 }

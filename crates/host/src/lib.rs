@@ -23,6 +23,7 @@
 //! | Processes | `supervisor` |
 //! | Health and traffic | `availability` |
 //! | Data | `protection`, `forecast`, and the root `helper` |
+//! | Upgrades of aegis-updates | `migration` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
 
@@ -35,9 +36,8 @@ mod cluster_link;
 mod executor;
 mod forecast;
 mod helper;
+mod migration;
 mod protection;
-#[cfg(test)]
-mod released_files;
 mod shared_binary;
 mod supervisor;
 
@@ -81,6 +81,9 @@ pub mod secrets {
     };
     pub use crate::protection::secrets::{remaining_export, unimported_export};
 }
+
+// The conversion of a host's files at the daemon's start.
+pub use self::migration::run as migrate_host_files;
 
 // The root helper, which runs one job in its own process.
 pub use self::helper::listener::fence_marker;

@@ -5,11 +5,12 @@
 //! The `node` crate's `data` module decides which copies are made, restored and deleted.
 
 mod data_dir;
+mod migration;
 mod own_files;
 mod placement;
 mod restore;
 pub(crate) mod room;
-mod store;
+pub(crate) mod store;
 
 pub use self::data_dir::DataDir;
 pub use self::data_dir::{check_access, check_depth, data_entries, is_missing, open_nonblocking};

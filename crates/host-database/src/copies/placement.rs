@@ -6,7 +6,6 @@
 //! ```text
 //! PARENT/.aegis-updates-copies@PATH@INODE@BIRTH[@N]   PARENT is /var/lib or contains the data directory
 //! DATA_DIR/.aegis-updates-copies[@N]                  if there is no such place
-//! DATA_DIR/.aegis-updates                             `--back-up-data` in stored format 2
 //! ```
 //!
 //! The name identifies the data directory itself. Its copies follow a rename, and are not used for
@@ -25,9 +24,9 @@ use rustix::io::Errno;
 use rustix::process::{getegid, geteuid};
 
 use super::data_dir::{open_directory, path_of};
+use super::migration;
 
 const PREFIX: &str = ".aegis-updates-copies";
-const FORMAT_2_NAME: &str = ".aegis-updates";
 const SYSTEM_PARENT: &str = "/var/lib";
 /// How much of the data directory's name a store's name repeats.
 const LABEL_LENGTH_MAX: usize = 40;
@@ -119,7 +118,7 @@ impl Placement {
                 result => result.map_err(io_context("list", parent))?,
             }
         }
-        let order = |it: &Directory| (it.is_inside, it.is_format_2(), it.path.clone());
+        let order = |it: &Directory| (it.is_inside, migration::is_old(it), it.path.clone());
         found.usable.sort_by_key(order);
         Ok(found)
     }
@@ -132,7 +131,7 @@ impl Placement {
             let name = entry?.file_name();
             let path = parent_path.join(&name);
             match Vec::from_iter(name.to_string_lossy().split('@'))[..] {
-                [PREFIX | FORMAT_2_NAME] | [PREFIX, _] if is_inside => {}
+                [PREFIX | migration::STORE_NAME] | [PREFIX, _] if is_inside => {}
                 // Some file systems number their inodes again at each mount.
                 [PREFIX, label, inode, birth, ..]
                     if identity.is_some_and(|it| {
@@ -199,7 +198,7 @@ impl Placement {
             }
             is_outside = is_outside || parents.iter().any(|it| create(it, &name).is_ok());
         }
-        if is_outside || existing.iter().any(|it| !it.is_format_2()) {
+        if is_outside || existing.iter().any(|it| !migration::is_old(it)) {
             return Ok(());
         }
         let created = open_directory(&self.data_dir).and_then(|it| create(&it, PREFIX));
@@ -208,10 +207,6 @@ impl Placement {
 }
 
 impl Directory {
-    pub(crate) fn is_format_2(&self) -> bool {
-        self.path.ends_with(FORMAT_2_NAME)
-    }
-
     /// Returns a path for renaming or removing the store.
     pub(crate) fn entry(&self) -> PathBuf {
         path_of(&self.parent).join(self.path.file_name().unwrap_or_default())

@@ -6,11 +6,6 @@
 //!     ID/        a complete copy, with a manifest. It is never changed
 //!     scratch/   the copy for a trial, or one that is being made or deleted
 //! ```
-//!
-//! Copies of stored format 2 have no manifest, so their names describe them.
-
-#[cfg(test)]
-mod released_files;
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -24,13 +19,12 @@ use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{
-    Copied, DataDir, Links, copy_attributes, data_entries, is_missing, open_directory, path_of,
+    Copied, DataDir, Links, copy_attributes, data_entries, open_directory, path_of,
 };
+use super::migration;
 use super::placement::{Directory, Found, Placement};
 use super::restore::{SavedFiles, remove};
 
-/// In stored format 2, a copy whose files were being moved back into place.
-const FORMAT_2_RESTORING: &str = "going-back";
 const MANIFEST: &str = ".aegis-updates-copy.json";
 pub const SCRATCH: &str = "scratch";
 /// In the scratch directory, the files of a converted model. In the store, the copy that is being
@@ -38,7 +32,7 @@ pub const SCRATCH: &str = "scratch";
 pub const EXPORT: &str = ".aegis-updates-export";
 
 #[derive(Serialize, Deserialize)]
-struct Manifest {
+pub struct Manifest {
     kind: CopyKind,
     binary: Option<Digest>,
     bytes: u64,
@@ -102,7 +96,7 @@ impl Store {
             let private = handle.set_permissions(Permissions::from_mode(0o700));
             private.map_err(io_context("set the mode of", path))?;
         }
-        store.finish_format_2_restore(data)?;
+        migration::finish_restore(&store.found, data)?;
         placement.establish(&store.found.usable, daemon_dir)?;
         store.found = placement.find()?;
         Ok(store)
@@ -155,21 +149,9 @@ impl Store {
         Some(StoreNote::Exposed(store.clone()))
     }
 
-    /// Returns the restore of stored format 2 that `create` has to finish.
-    pub fn unfinished_restore(&self) -> Option<PathBuf> {
-        let directory = self.found.usable.iter().find(|it| it.is_format_2())?;
-        Some(path_of(&directory.handle).join(FORMAT_2_RESTORING)).filter(|it| !is_missing(it))
-    }
-
-    fn finish_format_2_restore(&self, data: &DataDir) -> Result<(), Error> {
-        let Some(restoring) = self.unfinished_restore() else {
-            return Ok(());
-        };
-        for entry in files::entries(&restoring)? {
-            let name = entry.file_name().unwrap_or_default();
-            files::rename_durably(&entry, &path_of(&data.handle).join(name))?;
-        }
-        fs::remove_dir(&restoring).map_err(io_context("remove", &restoring))
+    /// Whether `create` has an interrupted restore to finish.
+    pub fn has_unfinished_restore(&self) -> bool {
+        migration::unfinished_restore(&self.found).is_some()
     }
 
     /// Lists the copies, oldest first.
@@ -349,15 +331,8 @@ fn describe(id: CopyId, path: &Path) -> Result<CopyInfo, Error> {
     let metadata = fs::symlink_metadata(path).map_err(io_context("read", path))?;
     let (kind, binary, bytes) = match json_file::read::<Manifest>(&path.join(MANIFEST))? {
         Some(manifest) => (manifest.kind, manifest.binary, manifest.bytes),
-        // The names are `DIGEST`, `PLAN-DIGEST`, or a word for files that a rollback replaced.
         None => {
-            let name = id.as_str();
-            let binary = name.rsplit('-').next().and_then(|it| it.parse().ok());
-            let kind = match binary {
-                Some(_) if name.contains('-') => CopyKind::WholeDirectory,
-                Some(_) => CopyKind::BeforeUpdate,
-                None => CopyKind::Replaced,
-            };
+            let (kind, binary) = migration::describe_by_name(&id);
             (kind, binary, size(path).map_err(io_context("read", path))?)
         }
     };

@@ -19,7 +19,7 @@ mod start;
 mod status;
 mod stop;
 mod stop_plan;
-mod stop_record;
+pub(crate) mod stop_record;
 #[cfg(test)]
 mod tests;
 mod wrapper_watch;

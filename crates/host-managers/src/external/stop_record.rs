@@ -4,9 +4,6 @@
 //! The record precedes the request, and is confirmed after it. A daemon that dies in between may never
 //! have sent the request, so its successor must not simply wait for the exit.
 
-#[cfg(test)]
-mod released_files;
-
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,10 +15,10 @@ use crate::error::Error;
 pub(super) struct StopRecord(PathBuf);
 
 #[derive(Serialize, Deserialize)]
-struct Request {
+pub struct Request {
     #[serde(flatten)]
     process: ProcessIdentity,
-    /// When the stop times out, on the boot-time clock.
+    /// When the stop times out, on the boot-time clock. A record without it is overdue.
     #[serde(default)]
     deadline_ms: u64,
     /// Set until the request is known to have been sent.
@@ -73,7 +70,7 @@ impl StopRecord {
         self.read().await?.unconfirmed
     }
 
-    /// Records a request. Released builds ignore `unconfirmed`, and wait for the timeout.
+    /// Records a request.
     pub(super) async fn write(
         &self,
         process: ProcessIdentity,
@@ -121,21 +118,4 @@ fn predates(path: &Path, process: ProcessIdentity) -> Option<bool> {
     let file_age = path.metadata().ok()?.modified().ok()?.elapsed().ok()?;
     let process_age_ms = since_boot_ms().checked_sub(proc::start_ms(process.pid)?)?;
     Some(file_age > Duration::from_millis(process_age_ms))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn record_is_compatible_with_a_bare_identity() {
-        let directory = tempfile::tempdir().unwrap();
-        let record = StopRecord::new(directory.path());
-        let process = ProcessIdentity::from_pid(std::process::id()).unwrap();
-        json_file::write(&record.0, &process).unwrap();
-        assert_eq!(record.process().await, Some(process));
-        record.write(process, Duration::MAX, None).await.unwrap();
-        let bare = json_file::read::<ProcessIdentity>(&record.0).unwrap();
-        assert_eq!(bare, Some(process));
-    }
 }

@@ -76,7 +76,7 @@ impl ConfiguredService {
         shell_quote(self.name().unwrap_or("NAME"))
     }
 
-    /// Returns a warning while the service has the kill timeout that an earlier release gave it.
+    /// Returns a warning while the service's kill timeout is not the operator's.
     pub async fn kill_timeout_warning(self, ecosystem: Option<EcosystemFile>) -> Option<String> {
         let Self::Pm2 { name, home } = self else {
             return None;

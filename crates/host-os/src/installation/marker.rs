@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use aegis_updates_fail_point::fail_point;
-use aegis_updates_model::base::format;
 use aegis_updates_model::base::format::Versioned;
 use serde::{Deserialize, Serialize};
 
@@ -48,15 +47,12 @@ pub enum Error {
 }
 
 /// Marks the install path as owned by `cluster`. Safe against a concurrent claim. Blocking.
-///
-/// The marker is written without a file format number, because daemons that support only cluster
-/// version 1 reject unknown fields. `add_format` adds it later.
 pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
     let marker = path(install_path);
     let contents = Marker {
         cluster: cluster.to_owned(),
     };
-    let bytes = serde_json::to_vec(&contents)
+    let bytes = serde_json::to_vec(&Versioned::new(contents))
         .map_err(|error| Error::Io(io_context("encode", &marker)(io::Error::other(error))))?;
     // The name includes the PID, so that two daemons never write the same temporary file.
     let temporary = files::sibling_path(&marker, "", &format!(".{}", std::process::id()));
@@ -83,20 +79,6 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
         },
         Err(error) => Err(Error::Io(io_context("create", &marker)(error))),
     }
-}
-
-/// Adds the format number to a marker that this daemon has claimed. Call it only from cluster
-/// version 2 on. Blocking.
-pub fn add_format(install_path: &Path) -> Result<(), files::Error> {
-    let path = path(install_path);
-    let bytes = files::read_if_present(&path)?;
-    let Some(bytes) = bytes.filter(|bytes| format::read_number(bytes).is_none()) else {
-        return Ok(());
-    };
-    let marker: Marker = json_file::parse(&path, &bytes)?;
-    let bytes = serde_json::to_vec(&Versioned::new(marker))
-        .map_err(|error| io_context("encode", &path)(io::Error::other(error)))?;
-    files::write_durably(&path, &bytes, 0o644)
 }
 
 /// Removes the marker if it names `cluster`. Blocking.
@@ -155,6 +137,14 @@ mod tests {
                 .unwrap_or_else(|| panic!("{contents}: {message}"))
         };
         assert!(position("node.data_dir") < position("rm "));
+    }
+
+    #[test]
+    fn marker_needs_no_format_number() {
+        let directory = tempfile::tempdir().unwrap();
+        let install_path = directory.path().join("database");
+        fs::write(path(&install_path), br#"{"cluster":"c1"}"#).unwrap();
+        assert_eq!(claim(&install_path, "c1").unwrap(), Claim::AlreadyOurs);
     }
 
     #[test]

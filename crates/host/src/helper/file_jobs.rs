@@ -5,7 +5,7 @@
 //! copy is missing. It never changes the copy, so it can be repeated after a crash. It saves
 //! nothing itself: the `node` crate's `data::procedure` runs `Save` first, to keep the files that it replaces.
 //!
-//! There is one exception. If a release with stored format 2 was interrupted in a restore, the first job
+//! There is one exception. If the store has an unfinished restore (`CopyStore::has_unfinished_restore`), the first job
 //! that calls `Location::store`, even `List`, moves the remaining files into the data directory.
 //!
 //! A restore changes only the selected paths that differ from the copy:
@@ -134,7 +134,7 @@ impl Location {
     }
 
     /// Opens the store of copies for changes. This moves it out of the data directory if possible, and
-    /// finishes a restore that a release with stored format 2 left incomplete.
+    /// finishes its unfinished restore, if it has one.
     pub(super) fn store(&self, data: &DataDir) -> Result<CopyStore, DataError> {
         Ok(CopyStore::create(data, files::parent(&self.helper_dir))?)
     }
@@ -153,12 +153,12 @@ impl FileJob {
     /// Whether the job must wait for other jobs on the copies.
     ///
     /// `List` waits only if it may have a restore to finish, because a trial can keep the lock for minutes.
-    /// This release never starts that kind of restore, so none appears after the check.
+    /// No job starts that kind of restore, so none appears after the check.
     pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
         match self {
             Self::Survey | Self::HasSavedSince(_) | Self::TornModels(_) => false,
             Self::List => match CopyStore::open(data_dir) {
-                Ok(store) => store.unfinished_restore().is_some(),
+                Ok(store) => store.has_unfinished_restore(),
                 // A store that cannot be read may have such a restore.
                 Err(_) => !is_missing(data_dir),
             },
@@ -184,7 +184,7 @@ impl FileJob {
         Ok(match self {
             Self::List => {
                 let mut listed = CopyStore::open(&location.path)?;
-                if listed.unfinished_restore().is_some() {
+                if listed.has_unfinished_restore() {
                     // Opening the store for changes finishes that restore.
                     listed = store()?;
                 }

@@ -13,7 +13,7 @@
 //! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
 //! | All others | | None. They inspect the host, or change a service or a binary | No |
 //!
-//! Any job that opens the copies for changes may also finish an earlier release's restore
+//! Any job that opens the copies for changes may also finish an interrupted restore
 //! (`Location::store`).
 //!
 //! A helper can outlive its daemon, and the next daemon may start the database. Two rules guard
@@ -58,8 +58,8 @@ use crate::shared_binary::replace::{Part, Replacement};
 
 /// The work of one helper process.
 ///
-/// Between an installation and the daemon's restart, the helper is of another release. A new field
-/// therefore needs a default, and work that an older helper would misread needs a new variant.
+/// Between an installation and the daemon's restart, the helper is one release ahead of the daemon.
+/// A new field therefore needs a default until the next release.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
     /// Checks that namespaces can be created.
@@ -89,7 +89,7 @@ pub enum Job {
     /// Writes or discards the file for `ReplaceShared`.
     PrepareShared(Replacement),
     /// Evaluates a PM2 ecosystem file, without and with these variables.
-    EvaluateEcosystem(App, PathBuf, #[serde(default)] BTreeMap<String, String>),
+    EvaluateEcosystem(App, PathBuf, BTreeMap<String, String>),
     /// Finds the next start of a unit whose environment file the daemon's sandbox hides.
     ReadUnit(String, Box<Launch>),
     /// Checks that a new data directory is empty and writable.
@@ -231,25 +231,7 @@ fn lock_copies(directory: &Path) -> Result<File> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
-
-    /// Release 0.4.0 neither sends nor reads `part`.
-    #[test]
-    fn replace_shared_means_a_whole_replacement_in_every_release() {
-        let digest = "0".repeat(64);
-        let fields = json!({ "path": "/a", "current": digest, "source": "/b", "target": digest });
-        let mut replacement: Replacement = serde_json::from_value(fields).unwrap();
-        assert_eq!(replacement.part, Part::Commit(None));
-        for part in [Part::Prepare, Part::Discard] {
-            replacement.part = part;
-            assert_eq!(
-                json!(Job::from(replacement.clone())).get("ReplaceShared"),
-                None
-            );
-        }
-    }
 
     #[test]
     fn job_is_wanted_only_while_its_file_and_its_daemon_exist() {

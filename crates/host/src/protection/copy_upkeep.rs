@@ -61,7 +61,7 @@ impl CopyUpkeep {
     }
 }
 
-/// Moves the store of copies that an earlier release left in the data directory.
+/// Moves the store of copies out of the data directory, if it is there and another place can hold it.
 async fn move_store(session: &Session<'_>) {
     let Some(location) = session.state.location() else {
         return;

@@ -91,7 +91,7 @@ impl Helper {
         let path = location.path.clone();
         let listed = run_blocking(move || {
             let store = CopyStore::open(&path).ok();
-            let store = store.filter(|store| store.unfinished_restore().is_none())?;
+            let store = store.filter(|store| !store.has_unfinished_restore())?;
             let copies = store.list().ok()?;
             (is_known_empty || !copies.is_empty()).then_some(copies)
         });
@@ -133,7 +133,7 @@ impl Helper {
     /// Removes the scratch copy, and moves the store out of the data directory. That waits for any
     /// trial to end, so it runs in the background.
     pub(super) fn tidy_store(&self, mut location: Location) {
-        // The job file of an earlier release lacks it.
+        // A leftover job file may lack it, or name a directory that has since moved.
         location.helper_dir.clone_from(&self.directory);
         let (helper, job) = (self.clone(), Job::Files(location, FileJob::RemoveScratch));
         tokio::spawn(async move { helper.run::<()>(job).await });

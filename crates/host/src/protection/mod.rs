@@ -40,7 +40,7 @@ mod session;
 pub(crate) mod settings;
 mod site;
 pub(crate) mod standby;
-mod state;
+pub(crate) mod state;
 mod state_file;
 mod trial_jobs;
 

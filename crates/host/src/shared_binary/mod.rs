@@ -111,17 +111,3 @@ fn describe_sharers(shared: &Path, names: &[String]) -> HostCaution {
         names.join(", ")
     ))
 }
-
-#[cfg(test)]
-mod tests {
-    use aegis_updates_model::released_text;
-
-    use super::*;
-
-    #[test]
-    fn released_leaders_recognize_the_warning() {
-        let caution = describe_sharers(Path::new("/opt/db"), &["a".to_owned()]);
-        let text = caution.clone().into_text();
-        assert_eq!(released_text::host_caution(text), caution);
-    }
-}

@@ -25,7 +25,6 @@ pub struct Replacement {
     /// The release in the daemon's own directory. The database's user can change a private copy.
     pub source: PathBuf,
     pub target: Digest,
-    #[serde(default)]
     pub(crate) part: Part,
 }
 
@@ -36,12 +35,6 @@ pub(crate) enum Part {
     /// Renames it. It is written first, unless both files are as `Prepare` has left them.
     Commit(Option<Prepared>),
     Discard,
-}
-
-impl Default for Part {
-    fn default() -> Self {
-        Self::Commit(None)
-    }
 }
 
 /// The old file and the new one, as they were verified.

@@ -249,8 +249,7 @@ impl BuiltinManager {
     /// Asks the supervisor to re-execute itself if its binary was replaced.
     ///
     /// This is done once per daemon start, because the daemon may have been started by a package
-    /// upgrade. The request is repeated if a stop is in progress. An older supervisor that does not
-    /// know the request keeps running unchanged.
+    /// upgrade. The request is repeated if a stop is in progress.
     async fn request_reexec(&self) {
         if self.reexec_requested.load(Ordering::Relaxed) {
             return;

@@ -90,7 +90,7 @@ impl SupervisorState {
                 boot,
             },
         };
-        // Earlier releases recorded only the launches.
+        // Without that record, the newest launch shows which binary last opened the data.
         state.last_binary = state.last_binary.or_else(|| state.launches.last()?.digest);
         if !state.database.is_some_and(ProcessIdentity::is_running) {
             state.database = find_unrecorded_database(settings)

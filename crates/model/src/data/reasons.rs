@@ -63,8 +63,7 @@ pub enum Objection {
     /// The conversion of a model was interrupted.
     #[error("cannot convert {model} for the previous binary: {why}")]
     NotConverted { model: String, why: DataError },
-    /// A restart must repeat a rollback's conversion, and its trial cannot run. Only the refusal of a
-    /// rollback is stored, so older builds never decode this.
+    /// A restart must repeat a rollback's conversion, and its trial cannot run.
     #[error(
         "the data may need converting again, but the rehearsal cannot run: {why}. Correct that and try again, which loses nothing. {consent} --skip-rehearsal"
     )]
@@ -107,8 +106,7 @@ pub enum Action {
     /// The restart of a database that has no data directory.
     RestartInMemory,
     Rollback,
-    /// An update to a release that does not read stored records. Only the refusal of a rollback is
-    /// stored, so older builds never decode this.
+    /// An update to a release that does not read stored records.
     BadRelease,
 }
 
@@ -325,9 +323,7 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
         Action::Restart | Action::RestartInMemory => {
             "Consent covers the whole plan, so use --nodes to give this node its own. "
         }
-        Action::Rollback => {
-            "From cluster version 7, --accept-loss-on NODE limits consent to this node. "
-        }
+        Action::Rollback => "Use --accept-loss-on NODE to limit consent to this node. ",
         Action::BadRelease => "",
     };
     let losses = join(losses, "; ");

@@ -3,7 +3,6 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Released leaders match the texts below, so they must not change.
 const KEEPS_OUT: &str = "aegis-updates keeps clients out of this database";
 const ROLL_BACK: &str = "If this lasts over a minute, run `aegis-updates rollback`";
 

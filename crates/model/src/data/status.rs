@@ -24,7 +24,7 @@ pub struct DataStatus {
     /// The host refused its last rollback because it cannot rehearse it.
     pub rollback_needs_skip_rehearsal: bool,
     /// Whether the host refused its last rollback because it cannot log in to export the secrets.
-    /// Null if `rollback_loses` is empty, or the host runs an older version.
+    /// Null if `rollback_loses` is empty.
     pub rollback_needs_login: Option<bool>,
     /// The losses that the host has found, and the cluster has not recorded yet.
     pub pending_losses: Vec<LostData>,

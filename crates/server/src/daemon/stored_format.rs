@@ -1,8 +1,8 @@
 //! Checks, migrates and records the stored format of a data directory, which is the version of its
 //! on-disk layout.
 
+use aegis_updates_host::migrate_host_files;
 use aegis_updates_host_os::files::io_context;
-use aegis_updates_host_os::installation::marker;
 use aegis_updates_host_os::{json_file, run_blocking};
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_raft::store;
@@ -25,6 +25,7 @@ pub(crate) fn prepare(config: &Config) -> Result<(), Error> {
     ] {
         json_file::check_directory(directory)?;
     }
+    migrate_host_files(&dirs.data_checks(), &dirs.executor_lock())?;
     if !migration::is_needed(&dirs.data_dir) {
         return Ok(());
     }
@@ -45,7 +46,7 @@ pub(crate) fn prepare(config: &Config) -> Result<(), Error> {
 }
 
 /// Waits until an operator has raised the cluster version to 2 (`cluster finalize`), then writes
-/// the format number to the Raft store and to the ownership marker next to the database's binary.
+/// the format number to the Raft store.
 /// Older daemons reject that number, so writing it earlier would prevent a downgrade.
 pub(crate) async fn record_when_finalized(config: Config, replica: Replica) {
     let mut applied = replica.published().watch_index();
@@ -56,10 +57,9 @@ pub(crate) async fn record_when_finalized(config: Config, replica: Replica) {
     }
     let recorded = run_blocking(move || {
         let raft = DataDirectory::of(&config).raft;
-        store::raise_format(&raft).map_err(io_context("record the stored format in", &raft))?;
-        marker::add_format(config.database.install().swap_path())
+        store::raise_format(&raft).map_err(io_context("record the stored format in", &raft))
     });
-    // Both files stay readable without the number, and the next start tries again.
+    // The store stays readable without the number, and the next start tries again.
     if let Err(error) = recorded.await {
         tracing::warn!(%error, source = %error.source, "failed to record the stored format; will retry at the next start");
     }

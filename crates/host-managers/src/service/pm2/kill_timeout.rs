@@ -26,12 +26,6 @@ pub(super) fn is_short(entry: &Value) -> bool {
         .any(|value| as_number(value).is_none_or(|ms| ms < SAFE_MS))
 }
 
-/// Whether release 0.5.0 or an earlier one has replaced the operator's value. PM2 itself does not
-/// put the setting into `env`, and `raise_for_stop` puts only a shorter one there.
-pub(super) fn was_overwritten(entry: &Value) -> bool {
-    entry["env"][KEY] == SAFE_MS
-}
-
 /// Gives the next stop enough time, and the process after it the current value.
 pub(super) fn raise_for_stop(entry: &mut Value) {
     if is_short(entry) {
@@ -53,6 +47,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::service::pm2::migration::was_overwritten;
 
     #[test]
     fn raised_timeout_is_undone_exactly() {

@@ -13,10 +13,9 @@ pub(crate) mod edits;
 pub(crate) mod home;
 mod kill_timeout;
 mod log;
-mod program;
+pub(crate) mod migration;
+pub(crate) mod program;
 mod recreate;
-#[cfg(test)]
-mod released_files;
 mod rpc;
 pub(crate) mod saved_entry;
 mod stop;

@@ -13,7 +13,7 @@ use super::stored::set;
 use super::{App, Pm2};
 
 /// Returns what PM2 itself executes.
-pub(super) fn executable_of(entry: &Value) -> &Path {
+pub fn executable_of(entry: &Value) -> &Path {
     Path::new(entry["pm_exec_path"].as_str().unwrap_or_default())
 }
 

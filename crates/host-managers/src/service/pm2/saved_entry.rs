@@ -10,7 +10,7 @@ use aegis_updates_host_os::{Install, ProcessIdentity, run_blocking};
 use serde_json::Value;
 
 use super::program::{binary_of, copy_binary};
-use super::{App, Pm2, dump, kill_timeout};
+use super::{App, Pm2, dump, kill_timeout, migration};
 use crate::service::change::{ChangeError, ServiceChange};
 
 /// Changes whenever the loaded entry or the saved one may have.
@@ -29,7 +29,7 @@ impl LoadedEntry {
     }
 
     pub(crate) fn has_overwritten_timeout(&self) -> bool {
-        kill_timeout::was_overwritten(&self.0)
+        migration::was_overwritten(&self.0)
     }
 
     /// Removes from a saved entry what this tool has written, and the running PM2 does not have.
@@ -37,7 +37,7 @@ impl LoadedEntry {
         if self.starts_shared(install) && install.is_own(&binary_of(saved)) {
             copy_binary(&self.0, saved);
         }
-        if kill_timeout::was_overwritten(saved) && !self.has_overwritten_timeout() {
+        if migration::was_overwritten(saved) && !self.has_overwritten_timeout() {
             kill_timeout::set(saved, kill_timeout::of(&self.0).clone());
         }
     }

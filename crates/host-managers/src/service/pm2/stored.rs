@@ -127,36 +127,6 @@ impl Pm2 {
         let settings = changes(&listed.pm2_env, &entry);
         rpc::restart(&self.home, daemon, (listed.pm_id, listed.pid), settings).await
     }
-
-    /// Returns `None` if an earlier release has overwritten the value, and no ecosystem file is known.
-    async fn operators_kill_timeout(&self, entry: &Value) -> Option<Value> {
-        if !kill_timeout::was_overwritten(entry) {
-            return Some(kill_timeout::of(entry).clone());
-        }
-        let file = self.ecosystem.clone()?;
-        let baseline = run_blocking(move || file.baseline()).await.ok()??;
-        let declared = baseline.other.get(kill_timeout::KEY);
-        Some(declared.and_then(|it| it.parse::<u64>().ok()).into())
-    }
-
-    /// Returns a warning while the application has the `kill_timeout` of an earlier release.
-    pub(crate) async fn kill_timeout_warning(&self) -> Option<String> {
-        let entry = self.listed().await.ok()?.0.pm2_env;
-        if !kill_timeout::was_overwritten(&entry) {
-            return None;
-        }
-        let remedy = match self.operators_kill_timeout(&entry).await {
-            Some(_) => "The node's next planned restart restores the ecosystem file's value",
-            None => {
-                "Set `database.ecosystem_file` and restart the daemon. The node's next planned restart then \
-                 restores that file's value"
-            }
-        };
-        Some(format!(
-            "an earlier release raised PM2's kill_timeout to five minutes, so `pm2 restart` can wait that long \
-             for a stalled client. {remedy}"
-        ))
-    }
 }
 
 fn settings_of(entry: &Value) -> LaunchSettings {

@@ -15,7 +15,8 @@ use crate::service::change::ChangeError;
 pub(crate) enum DropIn {
     /// Mounts the node's private copy at the shared path.
     Bind,
-    /// Repeats `ExecStart=` with the private copy. Release 0.3.0 wrote it, and it may hold edits.
+    /// Repeats `ExecStart=` with the private copy. It may hold an operator's edits, so it is never
+    /// written or removed automatically.
     Program,
     /// Exists only during a plan, and does not survive a reboot.
     Stop,

@@ -442,7 +442,6 @@ async fn load_history(
         Err(error) => return Err(io_failure(error)),
         Ok(None) => {}
     }
-    // Release 0.3.0 kept no history, and left the file on the binary that its first plan replaced.
     let mut history = History::default();
     history.followed = version.map(|version| Binary {
         version,

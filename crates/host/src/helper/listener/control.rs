@@ -16,9 +16,8 @@
 //! | `terms-in-effect` | listener | The terms that its rules follow |
 //! | `given-up` | daemon | The restart makes no progress, so clients are refused |
 //!
-//! A listener of an earlier release may be running. That of 0.4.0 ignores the last three files. An
-//! older one also knows no `standby`, `listener`, `cut` or `unfenced`. Files that describe a running
-//! process are not synced.
+//! A listener outlives an upgrade of its daemon, so these files must keep their names and meanings.
+//! Files that describe a running process are not synced.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;

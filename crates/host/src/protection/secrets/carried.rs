@@ -18,7 +18,7 @@ const FILE: &str = "carried.json";
 const REPLACED_FILE: &str = "replaced-secrets.json";
 
 #[derive(Default, Serialize, Deserialize)]
-pub(in crate::protection) struct Carried {
+pub(crate) struct Carried {
     pub secrets: Secrets,
     pub shield: Shield,
     /// The values that a merge has replaced before they were imported.

@@ -33,7 +33,7 @@ use aegis_updates_model::data::carry::{
 };
 use aegis_updates_model::data::error::DataError;
 
-pub(super) use self::carried::Carried;
+pub(crate) use self::carried::Carried;
 use self::carried::{keep_replaced, paths, probe, read_vault, replaced_problem};
 pub(crate) use self::monitor::SecretsMonitor;
 use self::stop_unit::StopUnit;

@@ -15,7 +15,7 @@ use crate::protection::site::Site;
 const FILE: &str = "secret-names.json";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Names {
+pub(crate) struct Names {
     /// What the vault last listed.
     held: BTreeSet<String>,
     /// What it held before a reported loss, and has not held since.
@@ -80,14 +80,7 @@ pub(in crate::protection) async fn record_lost(site: &Site) {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_host_os::testing::assert_kept;
-
     use super::*;
-
-    #[test]
-    fn released_files_keep_every_field() {
-        assert_kept::<Names>(FILE);
-    }
 
     #[test]
     fn only_names_that_a_loss_removed_stay_listed() {

@@ -31,9 +31,7 @@
 
 mod losses;
 mod reboots;
-mod record;
-#[cfg(test)]
-mod released_files;
+pub(crate) mod record;
 pub(crate) mod sources;
 
 use std::collections::BTreeSet;

@@ -152,7 +152,7 @@ impl Standby {
         let renewed = self.site.control().last_renewal_unix_ms();
         let sample_unix_ms = renewed.filter(|_| state.restart_coverage.is_none());
         // A planned restart implies a watch and a listener, so its coverage overrides the record's. The
-        // record may be damaged, or missing because an earlier release kept none.
+        // record may be damaged or missing.
         if state.restart_coverage.is_some() {
             (record.coverage, record.has_listener_run) = (state.restart_coverage, true);
         }

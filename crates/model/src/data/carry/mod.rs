@@ -21,8 +21,7 @@ use crate::base::digest::Digest;
 /// What `Export::has_settings` stands for, in messages.
 pub const SETTINGS: &str = "the shield's lists and policy";
 
-/// The problem that a host reports while its import waits for the vault. Released leaders match this
-/// text, so it must not change.
+/// The problem that a host reports while its import waits for the vault.
 pub const AWAITS_UNSEALING: &str = "the vault is sealed since the restart. To unseal it, POST \
     {\"passphrase\": \"...\"} to /api/v1/vault/unseal on that database";
 
@@ -32,7 +31,7 @@ pub struct Run {
     /// The process ID and the start time in clock ticks.
     pub id: (u32, u64),
     pub started_unix_ms: u64,
-    /// A service can get the same `id` in two boots. Earlier releases do not record this.
+    /// A service can get the same `id` in two boots. `None` if the boot is unknown.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Digest>,
 }

@@ -57,7 +57,7 @@ pub struct Holder {
     /// The models in which a process without a data directory was last seen to have records.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) volatile: BTreeSet<String>,
-    /// Set if it was exported as systemd stopped it. Earlier releases do not record this.
+    /// Set if it was exported as systemd stopped it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) at_stop: Option<Activity>,
 }

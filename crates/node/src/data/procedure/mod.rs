@@ -14,6 +14,8 @@ mod carry;
 mod comparison;
 mod copies;
 mod crashes;
+#[cfg(test)]
+mod finding_tests;
 pub mod host;
 mod other_files;
 mod preconditions;
@@ -27,8 +29,6 @@ mod start;
 mod step;
 mod unchecked;
 mod verify;
-#[cfg(test)]
-mod wording_tests;
 
 pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};
 pub use self::copies::{check_room, expire_by_age, retire_whole_copies, whole_copy_of};

@@ -148,8 +148,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns what cancels a restore that the database does not allow. An earlier release of the daemon
-/// may have begun it, after saving the live files as `replaced-X`. Putting those back gives the
+/// Returns what cancels a restore that the database does not allow. It may have begun while it was
+/// still allowed, after saving the live files as `replaced-X`. Putting those back gives the
 /// database its whole log. Without that copy, no file was replaced.
 ///
 /// `X` names one plan and is deleted once restored, so `replaced-X` is taken to precede this restore.

@@ -74,7 +74,7 @@ pub async fn before_start(
     purpose: Purpose<'_>,
 ) -> Result<(), Objection> {
     let mut records = host.load().await?;
-    // A plan of cluster version 1 does not call `protect`, so its restore is recorded here.
+    // A rollback that has not passed through `protect` has no record of its restore yet.
     if purpose == Purpose::Rollback && records.restart().is_none() && !records.is_checked() {
         let task = DataTask::recovery(binary);
         let copies = host.copies().await?;

@@ -1,4 +1,4 @@
-//! Converts a `Restart` to and from the JSON that released builds read and write.
+//! Converts a `Restart` to and from its flat form in `state.json`.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Fence, Loss, Restore};
@@ -29,17 +29,14 @@ impl From<Stored> for Restart {
         let Some(binary) = stored.started else {
             return Self::Planned(stored.attempts);
         };
-        // The restore of a backup resets the origin. If that still has a copy, an earlier release wrote the
-        // record, and its `restores` are those of previous attempts. They do not show that the backup is in place.
-        let has_reset_origin = stored.attempts.origin.copy.is_none();
         let files = match (stored.unfinished.last(), stored.restores.last()) {
             _ if !stored.restores_backup => LiveFiles::Unverified {
                 restores: stored.restores,
                 unfinished: stored.unfinished,
             },
             (Some(backup), _) => LiveFiles::RestoringBackup(backup.clone()),
-            (None, Some(backup)) if has_reset_origin => LiveFiles::BackupRestored(backup.clone()),
-            (None, _) => LiveFiles::BackupAbandoned,
+            (None, Some(backup)) => LiveFiles::BackupRestored(backup.clone()),
+            (None, None) => LiveFiles::BackupAbandoned,
         };
         let started = Started {
             binary,

@@ -11,7 +11,7 @@ fn binaries() -> [Digest; 3] {
     ["old", "new", "other"].map(|name| Digest::of(name.as_bytes()))
 }
 
-/// Returns a restart with these fields, and otherwise those that every released build requires.
+/// Returns a restart with these fields, and otherwise only the required ones.
 fn stored(fields: Value) -> Value {
     let [old, new, _] = binaries();
     let mut restart = json!({
@@ -90,18 +90,6 @@ fn every_stored_state_loads_and_is_stored_unchanged() {
         assert_eq!(state(&records), expected);
         assert_eq!(json!(records)["restart"], stored(fields));
     }
-}
-
-/// Commit 9b674a50 kept a retry's restore in the list when it began the rollback.
-#[test]
-fn earlier_attempts_restore_does_not_get_the_backup_deleted() {
-    let [old, ..] = binaries();
-    let mut records = load(json!({
-        "origin": { "binary": old, "copy": ["c-1", null] }, "started": old, "is_unchecked": true,
-        "restores": return_to_origin().restores
-    }));
-    assert_eq!(records.end_restores(RestoresEnd::Completed), Ok(None));
-    assert!(records.is_half_restored());
 }
 
 /// The simulation keeps its records in memory, so it would not notice a state that storing changes.

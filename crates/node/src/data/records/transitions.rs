@@ -199,7 +199,7 @@ impl Records {
         }
         let files = match &start.restores[..] {
             [backup] if start.restores_backup => LiveFiles::RestoringBackup(backup.clone()),
-            // An earlier release stored this decision without its source, so the rollback must be repeated.
+            // The decision does not name the backup, so the rollback must be repeated.
             _ if start.restores_backup => LiveFiles::BackupAbandoned,
             new => LiveFiles::Unverified {
                 // A return to the origin undoes the earlier restores.

@@ -1,18 +1,16 @@
-//! Checks the host's notes against the parsers that read them from the cluster state.
+//! Tests the kinds and outlooks by which a client summarizes the host's notes.
 
 use aegis_updates_model::data::carry::Export;
 use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::plans::findings::{FindingKind, LOGINS, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
-use aegis_updates_model::released_text::{finding_kind, outlook};
 use aegis_updates_model::statements::{Baseline, judge};
 
 use super::RebootNote;
 use crate::data::evidence::replication::Note;
 
-/// A cluster below version 7 stores only the text, and must show the same summary.
 #[test]
-fn findings_have_the_same_kind_as_their_text() {
+fn each_finding_has_its_kind() {
     use FindingKind::*;
     let export = Export {
         secrets: 4,
@@ -45,13 +43,11 @@ fn findings_have_the_same_kind_as_their_text() {
         (judge(Baseline::default(), None).into(), Notice),
     ] {
         assert_eq!(finding.kind, expected, "{finding:?}");
-        assert_eq!(finding_kind(&finding.text), expected, "{finding:?}");
     }
 }
 
-/// Older clients, and clusters below version 5, depend on today's wording too.
 #[test]
-fn reboot_notes_have_the_same_outlook_as_text() {
+fn worst_reboot_note_decides_the_outlook() {
     let exported = || RebootNote::Exported(Export::default());
     for (notes, expected) in [
         (vec![], None),
@@ -61,8 +57,6 @@ fn reboot_notes_have_the_same_outlook_as_text() {
             Some(Outlook::RebootMayLoseData),
         ),
     ] {
-        let texts: Vec<String> = notes.iter().map(ToString::to_string).collect();
-        assert_eq!(outlook(None, &texts), expected);
         assert_eq!(notes.iter().map(RebootNote::outlook).max(), expected);
     }
 }
