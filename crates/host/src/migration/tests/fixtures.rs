@@ -94,6 +94,11 @@ fn assert_kept<T: Serialize + DeserializeOwned>(path: &Path, text: &str) {
     // The writers add the format number, and the ledger's checksum.
     stored.remove("format");
     stored.remove("sha256");
+    // Release 0.7.0 decides nothing by this flag, and writes it only for the releases before it.
+    if let Some(Value::Object(carry)) = stored.get_mut("records").and_then(|it| it.get_mut("carry"))
+    {
+        carry.remove("is_followed");
+    }
     assert_contains(&json!(loaded), &Value::Object(stored), path);
 }
 

@@ -12,9 +12,7 @@ use crate::data::fence::Fence;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub enum Carry {
-    /// The host has not looked at the memory yet.
-    Unfollowed(Contents),
-    /// No process is known, and the last one has left nothing behind.
+    /// No process is known, and none has left anything behind.
     Vacant(Contents),
     /// The holder has everything.
     Held(Contents, Holder),
@@ -64,7 +62,7 @@ pub struct Holder {
 
 impl Default for Carry {
     fn default() -> Self {
-        Self::Unfollowed(Contents::default())
+        Self::Vacant(Contents::default())
     }
 }
 
@@ -95,7 +93,7 @@ impl Holder {
 }
 
 impl Carry {
-    pub(super) fn followed(contents: Contents, debt: Option<Debt>, holder: Option<Holder>) -> Self {
+    pub(super) fn new(contents: Contents, debt: Option<Debt>, holder: Option<Holder>) -> Self {
         match (debt, holder) {
             (None, None) => Self::Vacant(contents),
             (None, Some(holder)) => Self::Held(contents, holder),
@@ -104,17 +102,14 @@ impl Carry {
     }
 
     pub(super) const fn contents(&self) -> &Contents {
-        let (Self::Unfollowed(contents)
-        | Self::Vacant(contents)
-        | Self::Held(contents, _)
-        | Self::Owed(contents, ..)) = self;
+        let (Self::Vacant(contents) | Self::Held(contents, _) | Self::Owed(contents, ..)) = self;
         contents
     }
 
     pub(super) const fn debt(&self) -> Option<Debt> {
         match self {
             Self::Owed(_, debt, _) => Some(*debt),
-            Self::Unfollowed(_) | Self::Vacant(_) | Self::Held(..) => None,
+            Self::Vacant(_) | Self::Held(..) => None,
         }
     }
 
@@ -122,13 +117,8 @@ impl Carry {
         match self {
             Self::Held(_, holder) => Some(holder),
             Self::Owed(_, _, holder) => holder.as_ref(),
-            Self::Unfollowed(_) | Self::Vacant(_) => None,
+            Self::Vacant(_) => None,
         }
-    }
-
-    #[cfg_attr(feature = "testing", visibility::make(pub))]
-    pub(crate) const fn is_followed(&self) -> bool {
-        !matches!(self, Self::Unfollowed(_))
     }
 
     pub const fn is_import_due(&self) -> bool {

@@ -1,4 +1,4 @@
-//! The stored form of a `Carry`, which all releases share.
+//! The flat form in which a `Carry` is stored.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +10,6 @@ use super::state::{Carry, Contents, Debt, Holder};
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
-    /// Earlier releases watch the restarts of the database only if this is set.
-    is_followed: bool,
     holder: Option<Holder>,
     export: Export,
     is_export_partial: bool,
@@ -34,17 +32,13 @@ impl From<Stored> for Carry {
             lost: stored.lost,
         };
         let debt = Debt::of(stored.may_have_lost, stored.is_import_due);
-        match Self::followed(contents, debt, stored.holder) {
-            Self::Vacant(contents) if !stored.is_followed => Self::Unfollowed(contents),
-            carry => carry,
-        }
+        Self::new(contents, debt, stored.holder)
     }
 }
 
 impl From<Carry> for Stored {
     fn from(carry: Carry) -> Self {
         Self {
-            is_followed: carry.is_followed(),
             holder: carry.holder().cloned(),
             export: carry.export(),
             is_export_partial: carry.contents().is_export_partial,

@@ -10,10 +10,7 @@ use crate::data::fence::{Fence, is_unbroken};
 
 impl Carry {
     const fn contents_mut(&mut self) -> &mut Contents {
-        let (Self::Unfollowed(contents)
-        | Self::Vacant(contents)
-        | Self::Held(contents, _)
-        | Self::Owed(contents, ..)) = self;
+        let (Self::Vacant(contents) | Self::Held(contents, _) | Self::Owed(contents, ..)) = self;
         contents
     }
 
@@ -26,7 +23,7 @@ impl Carry {
 
     fn enter(&mut self, debt: Option<Debt>, holder: Option<Holder>) {
         let contents = std::mem::take(self.contents_mut());
-        *self = Self::followed(contents, debt, holder);
+        *self = Self::new(contents, debt, holder);
     }
 
     /// Makes the running process the holder.

@@ -259,7 +259,8 @@ impl World {
         let losses = self.with_data(id, |model| {
             let data = &model.host.data;
             let carry = data.records.carry_between_restarts();
-            let Some(carry) = carry.filter(|it| model.config.uses_vault && it.is_followed()) else {
+            let is_watched = model.config.uses_vault && data.records.is_checked();
+            let Some(carry) = carry.filter(|_| is_watched) else {
                 return Vec::new();
             };
             let runs = carry.holder().map(|it| it.run()).zip(model.run());
