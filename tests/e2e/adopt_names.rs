@@ -1,12 +1,12 @@
-//! Checks that `adopt` chooses the same names, paths and ports as every release did. Operators have
-//! them in scripts, firewall rules and load balancers. See `docs/internals/released-builds.md`.
+//! Checks that `adopt` chooses the same names, paths and ports as the previous release. Operators
+//! have them in scripts, firewall rules and load balancers. See `docs/internals/released-builds.md`.
 
 use std::fs;
 use std::path::Path;
 
 use crate::host_setups::host::Host;
 
-/// With `RECORD=1`, also appends the package's new choices to the released ones.
+/// With `RECORD=1`, also replaces the released choices with the package's.
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn host_setups_adopt_keeps_its_names_and_paths() {
@@ -26,9 +26,7 @@ fn host_setups_adopt_keeps_its_names_and_paths() {
         missing.join("\n")
     );
     if std::env::var_os("RECORD").is_some() {
-        let mut lines: Vec<_> = recorded.lines().collect();
-        lines.extend(difference(&current, &recorded));
-        fs::write(path, lines.join("\n") + "\n").unwrap();
+        fs::write(path, current.trim_end().to_owned() + "\n").unwrap();
     }
 }
 

@@ -30,12 +30,9 @@ fn add_command(manifest: &mut Manifest, path: &str, command: &Command) {
         let shorts = shorts.into_iter().chain(argument.get_short());
         let keys = longs.map(|long| format!("{path} --{long}"));
         let keys = keys.chain(shorts.map(|short| format!("{path} -{short}")));
-        for (index, key) in keys.enumerate() {
+        for key in keys {
+            manifest.add(&key, presence(argument.is_required_set()));
             add_argument(manifest, &key, argument);
-            // Aliases come first, so a required flag that was renamed is not reported as a new required input.
-            if index == 0 || !argument.is_required_set() {
-                manifest.add(&key, presence(argument.is_required_set()));
-            }
         }
     }
     for subcommand in command.get_subcommands() {

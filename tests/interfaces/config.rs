@@ -30,7 +30,7 @@ pub fn manifest() -> Manifest {
 }
 
 /// Returns the properties of the settings, which is none if the binary cannot parse them.
-pub fn probe(settings: &str) -> &'static [&'static str] {
+fn probe(settings: &str) -> &'static [&'static str] {
     let output = show(settings);
     // `config show` prints the configuration if it parses, and succeeds only if it is also valid.
     match (output.stdout.is_empty(), output.status.success()) {

@@ -1,6 +1,4 @@
-//! The harness for the backward-compatibility tests. It runs a single-node cluster with the real
-//! binary and a small test database. It uses only released interfaces, so it also works with older
-//! binaries.
+//! A single-node cluster with the real binary and a small test database.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,10 +14,6 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::config;
-
-/// The environment variable that names a binary to test instead of the one built with this test.
-pub const BINARY_VARIABLE: &str = "INTERFACES_BINARY";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A host in a temporary directory, with a reserved port for each listener.
@@ -38,8 +32,7 @@ pub struct Host {
 
 /// Returns the command line of the binary under test, with an empty environment.
 pub fn command() -> Command {
-    let binary = std::env::var_os(BINARY_VARIABLE);
-    let mut command = Command::new(binary.unwrap_or(env!("CARGO_BIN_EXE_aegis-updates").into()));
+    let mut command = Command::new(env!("CARGO_BIN_EXE_aegis-updates"));
     command.env_clear().stdin(Stdio::null());
     command
 }
@@ -75,14 +68,9 @@ impl Host {
         ]
         .map(Port::address);
         let (ip, port) = (self.database.ip, self.database.number);
-        // Configure notifications only if the binary under test supports them.
-        let notify = if config::probe("notify.command = []").is_empty() {
-            String::new()
-        } else {
-            format!(r#"notify.command = ["/bin/sh", "-c", "cat >> {root}/notifications"]"#)
-        };
         format!(
-            r#"{notify}
+            r#"
+            notify.command = ["/bin/sh", "-c", "cat >> {root}/notifications"]
             node = {{ name = "{name}", data_dir = "{root}/updater", control_socket = "{root}/control.sock" }}
             cluster.url_allow = ["file://{root}/"]
             listen = {{ api = "{api}", members = "{members}", probes = "{probes}", agent_check = "{agent_check}" }}

@@ -1,25 +1,27 @@
-//! Backward-compatibility tests: the current build must keep every command, configuration key, HTTP
-//! route, output field, exit code and metric that a release had.
+//! The current build must keep every command, configuration key, HTTP route, output field, exit code
+//! and metric of the previous release, unless the changelog names it.
 //! See `docs/internals/released-builds.md`.
 //!
 //! Each test lists one kind of interface as a `Manifest`, from the source or from a real daemon
 //! (`Host`). It compares that with the manifests recorded in `released/`. The ignored test `record`
-//! adds to those.
+//! replaces those.
 
 #![expect(
     clippy::disallowed_methods,
     reason = "these tests are synchronous and drive real processes"
 )]
 
+mod changelog;
 mod cli;
+mod comparison;
 mod config;
 mod defaults;
-mod deprecated;
 mod doctor;
 mod failures;
 mod host;
 mod linking;
 mod manifest;
+mod name_output;
 mod names;
 mod openapi;
 mod ownership;
@@ -28,8 +30,9 @@ mod status_words;
 
 use aegis_updates_cli::Cli;
 use clap::CommandFactory as _;
+use comparison::assert_compatible;
 use host::Host;
-use manifest::{Manifest, assert_compatible};
+use manifest::Manifest;
 use serde_json::Value;
 
 #[test]
@@ -66,6 +69,15 @@ fn configuration_keys_are_kept() {
 }
 
 #[test]
+fn daemon_starts_if_the_log_filter_names_a_missing_module() {
+    let mut host = Host::new("db1");
+    let filter = r#"log.filter = "info,aegis_updates::agent::driver=debug""#;
+    let config = host.read("config.toml");
+    host.write("config.toml", &format!("{filter}\n{config}"));
+    host.start();
+}
+
+#[test]
 fn configuration_defaults_are_kept() {
     assert_compatible(&[("defaults", defaults::manifest())]);
 }
@@ -93,7 +105,7 @@ fn failed_rolls_keep_their_exit_codes_and_classes() {
 }
 
 #[test]
-#[ignore = "with RECORD=1, adds this build to the released manifests"]
+#[ignore = "with RECORD=1, replaces the released manifests"]
 fn record() {
     std::env::var_os("RECORD").expect("set RECORD=1 to record this build as a release");
     let mut manifests = scenario::observe();
@@ -102,10 +114,9 @@ fn record() {
     manifests.push(("defaults", defaults::manifest()));
     manifests.push(("doctor", doctor::manifest()));
     manifests.push(("failures", failures::manifest()));
-    // If another binary is being recorded, this checkout's source does not describe it.
-    if std::env::var_os(host::BINARY_VARIABLE).is_none() {
-        manifests.extend(source_manifests());
-    }
+    manifests.extend(source_manifests());
+    // Once the manifests are replaced, no test can find a break that the changelog omits.
+    assert_compatible(&manifests);
     manifest::record(&manifests);
 }
 

@@ -1,4 +1,4 @@
-//! Lists names that scripts may depend on, for comparison with earlier releases. These are string
+//! Lists names that scripts may depend on, for comparison with the previous release. These are string
 //! literals, such as the codes that say why a plan is waiting, and the event types of the journal.
 //!
 //! No API document lists them all and no test run produces them all, so they are taken from the

@@ -1,9 +1,6 @@
 //! Runs the real CLI and daemon through an update, a cancellation and a rollback on one node. It
 //! records the JSON fields, exit codes, metrics and notifications that appear as manifests, which
 //! are compared between releases.
-//!
-//! The same steps run against every release. A command that a release does not have adds nothing to
-//! its manifests.
 
 use std::io::Read as _;
 use std::net::TcpStream;
@@ -135,20 +132,13 @@ impl Scenario {
             .host
             .command(&format!("plan create {release} -o json --window"));
         let created = create.arg(format!("daily {hour:02}:00-{hour:02}:59"));
-        let id = match documents(&created.output().unwrap().stdout).pop() {
-            Some(created) => {
-                let id = plan_id(&created);
-                self.record_json("plan execute", &format!("plan execute {id}"), 0);
-                self.host.wait_until("the window blocks the plan", || {
-                    let explanation = self.host.json(&format!("plan explain {id}"));
-                    elements(&explanation["waits"]).any(|wait| wait["code"] == "gate_window")
-                });
-                self.record_metrics();
-                id
-            }
-            // This release has no maintenance windows.
-            None => plan_id(&self.host.json(&format!("plan create {release}"))),
-        };
+        let id = plan_id(&documents(&created.output().unwrap().stdout).pop().unwrap());
+        self.record_json("plan execute", &format!("plan execute {id}"), 0);
+        self.host.wait_until("the window blocks the plan", || {
+            let explanation = self.host.json(&format!("explain {id}"));
+            elements(&explanation["waits"]).any(|wait| wait["code"] == "gate_window")
+        });
+        self.record_metrics();
         self.record_json("plan diff", &format!("plan diff {id} {other_plan}"), 1);
         self.record_json(
             "plan cancel",
@@ -217,11 +207,8 @@ impl Scenario {
         self.output.item(&format!("agent check {}", reply.trim()));
     }
 
-    /// Records the fields of the notifications, if this release supports them.
+    /// Records the fields of the notifications.
     fn record_notifications(&mut self) {
-        if !self.host.read("config.toml").contains("notify") {
-            return;
-        }
         let received = || self.host.read("notifications");
         self.host.wait_until("a notification arrives", || {
             received().contains("plan_completed")
@@ -252,10 +239,7 @@ impl Scenario {
 
     fn record_exit_of(&mut self, key: &str, mut command: Command) {
         let output = command.output().unwrap();
-        // Clap prints the usage for a command line that this release does not have. A later release may accept it.
-        if !String::from_utf8_lossy(&output.stderr).contains("Usage:") {
-            self.exit_codes.add(key, output.status.code().unwrap());
-        }
+        self.exit_codes.add(key, output.status.code().unwrap());
     }
 
     /// Adds every sample of `/metrics` with the names of its labels.

@@ -16,12 +16,7 @@ use crate::openapi;
 
 pub fn observe(host: &Host) -> Manifest {
     let mut manifest = Manifest::default();
-    let (status, summary) = host.request("GET", "/api/v1/updates/summary", "");
-    // The binary under test may be an older release without the summary route. It has no verdicts
-    // to record.
-    if status == 404 {
-        return manifest;
-    }
+    let (_, summary) = host.request("GET", "/api/v1/updates/summary", "");
     let mut summary: Value = serde_json::from_str(&summary).unwrap();
     let mut routes = openapi::routes(&crate::openapi_document(host));
     let properties = routes.item("GET summary response.verdict").iter();
