@@ -9,7 +9,7 @@ aegis:
   vars:
     # Pipelining keeps the join token out of Ansible's temporary files on the hosts.
     ansible_pipelining: true
-    aegis_updates_package: "{{ inventory_dir }}/aegis-updates_0.7.0_amd64.deb"
+    aegis_updates_package: "{{ inventory_dir }}/aegis-updates_0.8.0_amd64.deb"
     aegis_updates_tls: true
     # If Aegis has users:
     # aegis_updates_database_username: admin

@@ -6,23 +6,10 @@
 # Needs root, the requirements of lab.sh, ansible-core, openssh-server and jq. Sourcing this file only defines its functions.
 
 here=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
-HOSTS="1 2 3"
 # shellcheck source=/dev/null
-. "$here/lab.sh"
+. "$here/three_hosts.sh"
 work=$LAB/controller
 SHORT_WAITS=(--soak 1s --drain-grace 0s --ready-settle 0s)
-
-step() { printf '\n== %s\n' "$*"; }
-fail() { echo "FAILED: $*" >&2; exit 1; }
-
-within() { # SECONDS COMMAND...
-    local end=$((SECONDS + $1))
-    shift
-    until "$@" > /dev/null 2>&1; do
-        ((SECONDS < end)) || { "$@"; return; }
-        sleep 0.3
-    done
-}
 
 # Runs the CLI outside the hosts, with its own contexts.
 cli() { XDG_CONFIG_HOME=$work/config "$work/package/usr/bin/aegis-updates" "$@"; }
@@ -30,7 +17,7 @@ cli() { XDG_CONFIG_HOME=$work/config "$work/package/usr/bin/aegis-updates" "$@";
 # Runs the playbook, and prints the recap and any errors. The full output is in $work/play.log.
 play() { # ANSIBLE_ARGUMENT...
     local status=0
-    LC_ALL=C.UTF-8 ANSIBLE_HOME=$work/ansible ANSIBLE_NOCOLOR=1 ansible-playbook -v -i "$work/inventory.yml" \
+    LC_ALL=C.UTF-8 PYTHONUNBUFFERED=1 ANSIBLE_HOME=$work/ansible ANSIBLE_NOCOLOR=1 ansible-playbook -v -i "$work/inventory.yml" \
         "$here/../../deploy/ansible/site.yml" "$@" < /dev/null > "$work/play.log" 2>&1 || status=$?
     grep -E '^(fatal|ERROR|db[0-9] +:)' "$work/play.log" | cut -c 1-600
     if grep -qE 'au[a-z]_[0-9a-f]{32}' "$work/play.log"; then fail "the playbook printed a token"; fi
@@ -38,53 +25,19 @@ play() { # ANSIBLE_ARGUMENT...
 }
 
 expect_no_change() { [ "$(grep -cE '^db[0-9] +:.* changed=0 ' "$work/play.log")" = 3 ] || fail "the playbook changed a host"; }
-is_ok() { on 1 aegis-updates status | grep '^OK  3 nodes'; }
-expect_ok() { { within 30 is_ok && is_ok; } || fail "the cluster is not OK: $(on 1 aegis-updates status)"; }
-database_pids() { for i in $HOSTS; do on "$i" systemctl show --value -p MainPID aegis; done | xargs; }
-package_versions() { for i in $HOSTS; do on "$i" dpkg-query --show aegis-updates | cut -f 2; done | xargs; }
 daemon_time() { on "$1" systemctl show --value -p "$2TimestampMonotonic" aegis-updates; } # HOST EVENT
 
-expect_database_version() { # VERSION
-    for i in $HOSTS; do
-        curl -fsm 2 --noproxy '*' "http://10.91.0.$i:9090/health" | grep -F "$1" > /dev/null || fail "db$i does not serve $1"
-    done
-}
-
-# Starts the test database and sshd on a host.
-prepare_host() { # HOST
-    local peers
-    peers=$(for peer in $HOSTS; do [ "$peer" = "$1" ] || echo "10.91.0.$peer:9090"; done | paste -sd,)
-    on "$1" install -D /dev/stdin /opt/aegis/aegis-server < "$work/1.0.0"
+start_sshd() { # HOST
     on "$1" install -D -m 600 /dev/stdin ~root/.ssh/authorized_keys < "$work/ssh_key.pub"
-    on "$1" bash -e << EOF
-useradd --create-home aegis
-printf '%s\n' '[Service]' User=aegis StateDirectory=aegis Restart=always \
-    'Environment=REFERENCE_JOIN_MS=300 REFERENCE_HEARTBEAT_MS=300' \
-    'ExecStart=/opt/aegis/aegis-server --port 9090 --data-dir /var/lib/aegis --node-id db$1 --host 0.0.0.0 --peers $peers' \
-    '[Install]' WantedBy=multi-user.target > /etc/systemd/system/aegis.service
-printf '%s\n' force-unsafe-io > /etc/dpkg/dpkg.cfg.d/lab
-# The hosts have no package mirror, and these files only slow apt down.
-rm -rf /var/lib/apt/lists/* /var/lib/man-db/auto-update
-ssh-keygen -A > /dev/null
-systemctl daemon-reload
-systemctl enable --quiet --now aegis ssh
-EOF
+    on "$1" ssh-keygen -A > /dev/null
+    on "$1" systemctl enable --quiet --now ssh
     echo "10.91.0.$1 $(on "$1" cat /etc/ssh/ssh_host_ed25519_key.pub)" >> "$work/known_hosts"
-    within 20 curl -fsm 2 --noproxy '*' "http://10.91.0.$1:9090/health"
 }
 
-prepare_lab() { # PACKAGE REFERENCE_NODE
+# Writes an inventory whose package is $work/current.deb.
+prepare_controller() {
     mkdir -p "$work"
-    cp "$1" "$work/old.deb"
-    dpkg-deb --raw-extract "$1" "$work/package"
-    old_version=$(dpkg-deb --field "$1" Version)
-    new_version=$old_version+1
-    sed -i "s/^Version: .*/Version: $new_version/" "$work/package/DEBIAN/control"
-    dpkg-deb -Znone --build "$work/package" "$work/new.deb" > /dev/null
-    for version in 1.0.0 1.1.0 1.2.0 1.3.0; do "$2" mint --version "$version" --out "$work/$version"; done
-    "$2" mint --version 1.6.6 --fault crash-at-start --out "$work/1.6.6"
     ssh-keygen -q -t ed25519 -N '' -f "$work/ssh_key"
-    ln -s old.deb "$work/current.deb"
     cat > "$work/inventory.yml" << EOF
 aegis:
   hosts:
@@ -105,8 +58,22 @@ aegis:
     # The lab hosts share one clock and do not run NTP.
     aegis_updates_doctor_ignore: [clock]
 EOF
+}
+
+prepare_lab() { # PACKAGE REFERENCE_NODE
+    prepare_controller
+    cp "$1" "$work/old.deb"
+    dpkg-deb --raw-extract "$1" "$work/package"
+    old_version=$(dpkg-deb --field "$1" Version)
+    new_version=$old_version+1
+    sed -i "s/^Version: .*/Version: $new_version/" "$work/package/DEBIAN/control"
+    dpkg-deb -Znone --build "$work/package" "$work/new.deb" > /dev/null
+    for version in 1.0.0 1.1.0 1.2.0 1.3.0 1.4.0; do "$2" mint --version "$version" --out "$work/$version"; done
+    "$2" mint --version 1.6.6 --fault crash-at-start --out "$work/1.6.6"
+    ln -s old.deb "$work/current.deb"
     lab_up
-    for i in $HOSTS; do prepare_host "$i"; done
+    for i in $HOSTS; do start_database "$i" "$work/1.0.0" --data-dir /var/lib/aegis; done
+    each_host start_sshd
 }
 
 test_install() {
@@ -124,8 +91,7 @@ test_install() {
         fail "a join token is still valid"
 
     step "Repeat the installation"
-    # A new cluster starts at the newest cluster version, so finalizing it changes nothing either.
-    play -e aegis_updates_finalize=true
+    play
     expect_no_change
     [ "$(database_pids)" = "$pids" ] || fail "the installation restarted a database"
 }
@@ -135,10 +101,12 @@ test_upgrade() {
     pids=$(database_pids)
     ln -sf new.deb "$work/current.deb"
     step "Upgrade from $old_version to $new_version"
+    # The package cannot restart this daemon, so the role must.
+    on 2 install /dev/stdin /usr/sbin/policy-rc.d <<< $'#!/bin/sh\nexit 101'
     ready=$(daemon_time 3 ActiveEnter)
     play
     expect_ok
-    [ "$(package_versions)" = "$new_version $new_version $new_version" ] || fail "installed versions: $(package_versions)"
+    expect_packages "$new_version" "$new_version" "$new_version"
     # The hosts share the monotonic clock.
     for i in $HOSTS; do
         stopped=$(daemon_time "$i" ActiveExit)
@@ -155,12 +123,12 @@ create_context() {
         --token-file "$work/credentials/admin.token" --ca-file "$work/credentials/ca.pem"
 }
 
-test_upgrade_during_roll() {
-    step "An upgrade does not start during a roll"
-    cli --yes roll 1.2.0 --file "$work/1.2.0" --soak 10m --drain-grace 0s --ready-settle 0s --detach
+test_upgrade_during_roll() { # VERSION [OPTION]
+    step "An upgrade does not start during: roll $*"
+    cli --yes roll "$@" --file "$work/$1" --soak 10m --drain-grace 0s --ready-settle 0s --detach
     if play -e "aegis_updates_package=$work/new.deb" -e aegis_updates_timeout=2; then fail "the playbook succeeded"; fi
     grep -q 'is not OK.*updating' "$work/play.log" || fail "the playbook failed for another reason"
-    [ "$(package_versions)" = "$old_version $old_version $old_version" ] || fail "installed versions: $(package_versions)"
+    expect_packages "$old_version" "$old_version" "$old_version"
     cli --yes rollback
     expect_ok
 }
@@ -230,7 +198,8 @@ main() {
     prepare_lab "$1" "$(realpath "$2")"
     test_install
     create_context
-    test_upgrade_during_roll
+    test_upgrade_during_roll 1.2.0
+    test_upgrade_during_roll 1.4.0 --hard-fork
     test_upgrade
     test_remote_rolls
     test_removal

@@ -1,12 +1,9 @@
 #!/bin/bash
 # The steps of `host_setups/departure.rs`. Needs `operator.sh` and `advice.sh`.
-: "${SHARED:?}" "${OLD:?}" "${NEW:?}" "${FAST:?}" "${AEGIS_HOME:?}" "${ECOSYSTEM:?}"
+: "${SHARED:?}" "${OLD:?}" "${NEW:?}" "${FAST:?}" "${AEGIS_HOME:?}"
 
 install_package() { dpkg --force-unsafe-io --no-triggers -i "$1" > /dev/null; rm -f departure.log; }
 count_links() { find /opt/aegis-updates -type l | wc -l; }
-saved() { jq -r --arg name "$(service_of "$2")" ".[] | select(.name == \$name) | .$1" "$AEGIS_HOME/.pm2/dump.pm2"; }
-is_saved_as() { [ "$(saved "$1" "$3")" = "$2" ]; } # KEY VALUE PORT
-doctor_has() { aegis-updates doctor | grep -e "$1"; }
 
 roll_and_roll_back() {
     each_node write_records
@@ -25,43 +22,6 @@ stop_daemons_right_after_partial_roll() {
     cp "$AEGIS_HOME/.pm2/dump.pm2" list-at-return
     stop_daemons
     if grep /opt/aegis-updates/dashboard list-at-return; then return 1; fi
-}
-
-upgrade_and_write() {
-    upgrade_from_file
-    each_node write_records
-}
-
-check_upgrade() {
-    all_serve "$NEW"
-    each_node runs_own_build
-    check_records
-}
-
-# The earlier release raises `kill_timeout`, and leaves the third node's copy in the saved list.
-upgrade_host_of_previous_release() {
-    sed -i '/aegis-axonml/s/max_restarts/kill_timeout: 7000, &/' "$ECOSYSTEM"
-    change_layout true
-    purge_package
-    install_package previous.deb
-    roll_and_roll_back
-    [ "$(kill_timeout_of 7001)" = 300000 ]
-    is_saved_as pm_exec_path /opt/aegis-updates/dashboard/aegis-server 9090
-    is_saved_as kill_timeout 300000 7001
-
-    install_package package.deb
-    [ "$(count_links)" = 0 ]
-    within 30 is_saved_as pm_exec_path "$SHARED" 9090
-    is_saved_as kill_timeout null 9090
-    doctor_has 'warn kill timeout: on axonml, nexusscribe'
-    plan restart --nodes axonml "${FAST[@]}"
-    [ "$(kill_timeout_of 7001)" = 7000 ]
-    within 10 is_saved_as kill_timeout 7000 7001
-    doctor_has 'warn kill timeout: on nexusscribe'
-    purge_package
-    grep 'raised PM2.s kill_timeout' departure.log
-    # The operator ignores the printed steps.
-    : > departure.log
 }
 
 return_after() { # DEPARTURE

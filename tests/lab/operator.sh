@@ -108,14 +108,6 @@ runs_file() { cmp "$1" "/proc/$(pid_of "$2")/exe"; }
 
 upgrade_by_hand() { upgrade_and restart_all; }
 
-# The operator forgets `pm2 save`.
-upgrade_from_file() { upgrade_and start_unsaved; }
-
-start_unsaved() {
-    uses_pm2 || { databases restart; return; }
-    as_aegis "cd ${ECOSYSTEM%/*} && pm2 delete all && pm2 start $ECOSYSTEM $(usual_env)" > /dev/null
-}
-
 save_list() { if uses_pm2; then as_aegis 'pm2 save' > /dev/null; fi; }
 
 upgrade_and() { # RESTART

@@ -51,21 +51,11 @@ move_pm2_to_scope() {
     grep 'session-.*scope' "/proc/$(pid_of 7001)/cgroup"
 }
 
-install_package() { dpkg --force-unsafe-io --no-triggers -i "$1" > /dev/null; }
-
-set_up_before_upgrade() {
-    if [ -e released.deb ]; then
-        dpkg --force-unsafe-io --no-triggers --purge aegis-updates > /dev/null
-        install_package released.deb
-        set_up
-    else
-        echo 'RELEASED_PACKAGE is not set, so only the configuration is that of an earlier release'
-        set_up
-        sed -i /^export_at_shutdown/d $CONFIG
-        systemctl stop 'aegis-updates-secrets-*' $DAEMON
-        systemctl start $DAEMON
-    fi
-    install_package package.deb
+set_up_without_export_key() {
+    set_up
+    sed -i /^export_at_shutdown/d $CONFIG
+    systemctl stop 'aegis-updates-secrets-*' $DAEMON
+    systemctl start $DAEMON
     expect_ok
     touch uncovered
 }

@@ -1,11 +1,12 @@
 #!/usr/bin/python3
-"""Writes keys, rows, documents and secrets to Aegis through proxies, for `waiting_balancers.sh`.
+"""Writes keys, rows, documents and secrets to Aegis, for `waiting_balancers.sh` and `upgrade.sh`.
 
 Each proxy gets two clients per node, each with its own source address. One keeps its connection
-open. A client repeats a request only after a 401, once it has logged in again.
+open. Without proxies, each node gets one client, which connects to it for every request. A client
+repeats a request only after a 401, once it has logged in again.
 
 Prints "ready" once every client has written, and runs until SIGTERM. Each client then reads its
-records back through its proxy. The login comes from AEGIS_ADMIN_USERNAME and AEGIS_ADMIN_PASSWORD.
+records back. If Aegis has users, set AEGIS_ADMIN_USERNAME and AEGIS_ADMIN_PASSWORD.
 """
 
 import argparse
@@ -29,6 +30,7 @@ RESTARTS = 2
 MODELS = ("keys", "rows", "documents", "secrets")
 DOCUMENTS = "documents/collections/waiting/documents"
 EXIT_UNREADABLE, EXIT_FAILED = 3, 4
+HAS_USERS = "AEGIS_ADMIN_USERNAME" in os.environ
 
 
 class RequestError(Exception):
@@ -38,16 +40,20 @@ class RequestError(Exception):
 class Session:
     """A login at one address, from one source address."""
 
-    def __init__(self, address, source, keep_alive=False):
+    def __init__(self, address, source, keep_alive=False, headers=()):
         self.source, self.keep_alive = source, keep_alive
+        self.headers = {"Content-Type": "application/json", **dict(headers)}
         self.connection = http.client.HTTPConnection(
             address, timeout=TIMEOUT_S, source_address=(source, 0)
         )
         self.token, self.expired_logins, self.longest_s = "", 0, 0.0
-        self.log_in()
+        if HAS_USERS:
+            self.log_in()
 
     def send(self, method, path, body):
-        headers = {"Content-Type": "application/json", "Authorization": f"Bearer {self.token}"}
+        headers = dict(self.headers)
+        if self.token:
+            headers["Authorization"] = f"Bearer {self.token}"
         payload = None if body is None else json.dumps(body).encode()
         started = time.monotonic()
         try:
@@ -77,7 +83,7 @@ class Session:
         status, content = self.send(method, path, body)
         # The node can restart between a login and the repeated request.
         for _ in range(3):
-            if status != 401:
+            if status != 401 or not HAS_USERS:
                 break
             self.expired_logins += 1
             self.log_in()
@@ -146,14 +152,26 @@ class Client:
         yield from self.failures
         if self.repeated_rows:
             yield f"{self.repeated_rows} rows were inserted twice"
-        if self.session.expired_logins < RESTARTS:
+        if HAS_USERS and self.session.expired_logins < RESTARTS:
             yield f"saw only {self.session.expired_logins} of {RESTARTS} restarts"
 
 
-def create_schema(address, source):
+def wait_for_table(session, address):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not session.call("GET", "tables")["tables"]:
+        if time.monotonic() > deadline:
+            sys.exit(f"{address}: the table was not replicated")
+        time.sleep(INTERVAL_S)
+
+
+def create_schema(address, source, is_first):
     """Every node gets the schema, so that it would accept the writes of a moved client."""
     session = Session(address, source)
-    session.sql("CREATE TABLE waiting (client TEXT, name TEXT)")
+    # Aegis replicates the statement, unless it has users.
+    if is_first or HAS_USERS:
+        session.sql("CREATE TABLE waiting (client TEXT, name TEXT)")
+    else:
+        wait_for_table(session, address)
     session.call("POST", "documents/collections", {"name": "waiting"})
     return session.node()
 
@@ -171,6 +189,11 @@ def choose_clients(proxy, address, nodes, sources):
         if len(clients) == 2 * len(nodes):
             return clients
     sys.exit(f"{proxy}: too few source addresses to reach every node: {dict(counts)}")
+
+
+def connect_directly(address, node, source):
+    """Without this header, the client would share one rate limit with Aegis's replication."""
+    return Client("direct", node, Session(address, source, headers={"X-Forwarded-For": source}))
 
 
 def report(proxy, clients):
@@ -191,12 +214,19 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--nodes", nargs="+", required=True, metavar="HOST:PORT")
     parser.add_argument("--sources", nargs="+", required=True, metavar="ADDRESS")
-    parser.add_argument("--proxies", nargs="+", required=True, metavar="NAME=HOST:PORT")
+    parser.add_argument("--proxies", nargs="+", default=[], metavar="NAME=HOST:PORT")
     options = parser.parse_args()
-    nodes = {create_schema(address, options.sources[0]) for address in options.nodes}
+    nodes = {
+        address: create_schema(address, options.sources[0], address == options.nodes[0])
+        for address in options.nodes
+    }
     sources = iter(options.sources)
     proxies = dict(proxy.split("=") for proxy in options.proxies)
     groups = {name: choose_clients(name, to, nodes, sources) for name, to in proxies.items()}
+    if not proxies:
+        groups["direct"] = [
+            connect_directly(address, node, next(sources)) for address, node in nodes.items()
+        ]
     clients = [client for group in groups.values() for client in group]
     for client in clients:
         for _ in MODELS:

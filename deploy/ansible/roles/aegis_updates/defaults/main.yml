@@ -4,7 +4,8 @@ aegis_updates_package: ""
 # Inventory group that contains every host of one cluster.
 aegis_updates_group: aegis
 
-# Directory on the controller that receives admin.token and, with TLS, ca.pem. Use one for each cluster.
+# Directory on the controller that receives admin.token, a cluster-state backup before each upgrade and, with TLS, ca.pem.
+# Use one for each cluster.
 aegis_updates_credentials_dir: "{{ inventory_dir }}/credentials"
 
 # Serve the API on each host's member address, with a certificate from the cluster's CA.
@@ -23,8 +24,5 @@ aegis_updates_database_password: ""
 # Names of `doctor` checks that may fail, such as clock or login.
 aegis_updates_doctor_ignore: []
 
-# Seconds to wait for the cluster to become healthy, before and after each daemon restart.
+# Seconds to wait for the cluster to become healthy, before and after an upgrade and each other daemon restart.
 aegis_updates_timeout: 120
-
-# Run `cluster finalize` after every host is upgraded. This cannot be undone: older daemons then refuse to start.
-aegis_updates_finalize: false

@@ -11,18 +11,11 @@
     get_checksum: false
   register: _aegis_token_file
 
-- name: Create the credentials directory on the controller
-  ansible.builtin.file:
-    path: "{{ aegis_updates_credentials_dir }}"
-    state: directory
-    mode: "0700"
-  delegate_to: localhost
-  become: false
-  when: _aegis_token_file.stat.exists and aegis_updates_credentials_dir is not directory
-
 - name: Move the admin token to the controller
   when: _aegis_token_file.stat.exists
   block:
+    - ansible.builtin.import_tasks: credentials_dir.yml
+
     - name: Read the admin token
       ansible.builtin.slurp:
         src: "{{ _aegis_token_copy }}"

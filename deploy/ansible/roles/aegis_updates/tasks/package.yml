@@ -15,35 +15,18 @@
   changed_when: false
   failed_when: _aegis_installed.rc > 1
 
-- name: Decide whether to install or upgrade
+- name: Compare the versions
   ansible.builtin.set_fact:
-    _aegis_action: >-
-      {{ 'keep' if _aegis_installed.stdout == 'installed ' ~ _aegis_wanted.stdout
-         else 'upgrade' if _aegis_installed.stdout.startswith('installed ') and _aegis_identity.stat.exists
-         else 'install' }}
-
-# The apt module needs python3-apt, which a host without a package mirror cannot install.
-- name: Install the package
-  ansible.builtin.command: apt-get install --yes {{ _aegis_package_copy }}
-  environment:
-    DEBIAN_FRONTEND: noninteractive
-  when: _aegis_action == 'install'
-  changed_when: true
-
-- name: Start the daemon on existing members
-  ansible.builtin.systemd:
-    name: aegis-updates
-    state: started
-    enabled: true
-  when: _aegis_identity.stat.exists
-
-- name: Upgrade one host at a time
-  ansible.builtin.include_tasks: restart.yml
-  loop: "{{ _aegis_hosts }}"
-  loop_control:
-    loop_var: _aegis_target
-  when: hostvars[_aegis_target]._aegis_action | default('') == 'upgrade'
+    _aegis_needs_package: "{{ _aegis_installed.stdout != 'installed ' ~ _aegis_wanted.stdout }}"
+    _aegis_has_binary: "{{ state not in ['', 'not-installed', 'config-files'] }}"
+    # If dpkg was interrupted while it replaced the files, it still reports the previous version.
+    _aegis_may_be_upgraded: "{{ version == _aegis_wanted.stdout or state == 'half-installed' }}"
   vars:
-    _aegis_operation: Upgrade the package
-    # The package restarts the daemon.
-    _aegis_command: apt-get install --yes {{ _aegis_package_copy }}
+    state: "{{ _aegis_installed.stdout.partition(' ')[0] }}"
+    version: "{{ _aegis_installed.stdout.partition(' ')[2] }}"
+
+- ansible.builtin.import_tasks: require_all_hosts.yml
+- ansible.builtin.import_tasks: upgrade.yml
+
+- ansible.builtin.import_tasks: install_package.yml
+  when: not _aegis_identity.stat.exists and _aegis_needs_package

@@ -1,5 +1,5 @@
 # A missing host may be the only member, so `cluster init` would create a second cluster. It may also be a host whose
-# upgrade just failed, so restarting the next daemon could lose the quorum.
+# upgrade or restart just failed, so restarting the next daemon could lose the quorum.
 - name: Require every host of the cluster
   ansible.builtin.assert:
     that: _aegis_hosts | difference(ansible_play_batch) | length == 0

@@ -18,8 +18,6 @@
 
     - name: "{{ _aegis_operation }} on {{ _aegis_target }}"
       ansible.builtin.command: "{{ _aegis_command }}"
-      environment:
-        DEBIAN_FRONTEND: noninteractive
       changed_when: true
 
     - ansible.builtin.import_tasks: wait_until_ok.yml

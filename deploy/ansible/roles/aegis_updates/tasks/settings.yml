@@ -62,18 +62,3 @@
     _aegis_command: sh -c 'systemctl restart aegis-updates && rm {{ _aegis_restart_marker }}'
 
 - ansible.builtin.import_tasks: require_all_hosts.yml
-
-- name: Finalize the cluster version
-  when: inventory_hostname == _aegis_primary and aegis_updates_finalize | bool
-  block:
-    - name: Raise the cluster version
-      ansible.builtin.command: "{{ _aegis_cli }} cluster finalize --yes"
-      changed_when: false
-
-    # `cluster finalize` has no `changed` field, so compare the cluster version with the earlier one.
-    - name: Read the new cluster version
-      ansible.builtin.command: "{{ _aegis_cli }} cluster members"
-      register: _aegis_finalized
-      changed_when: >-
-        _aegis_finalized.rc == 0 and
-        (_aegis_finalized.stdout | from_json).version != (_aegis_membership.stdout | from_json).version
