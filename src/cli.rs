@@ -11,11 +11,6 @@
 //! }
 //! ```
 
-// Internals that an earlier release exposed, kept so that existing callers still compile.
-#[doc(hidden)]
-pub use aegis_updates_cli::commands::{roll, rollback, status, watch};
-#[doc(hidden)]
-pub use aegis_updates_cli::output::{records, term as say};
 pub use aegis_updates_cli::{
     Cli, ClusterVerb, ClusterVerbs, ConfigVerb, Exit, Format, Globals, NodeVerb, NodeVerbs,
     ServeArgs, Verb, exit, run, typed,

@@ -25,3 +25,7 @@ pub mod platform;
 pub mod store;
 mod types;
 pub mod view;
+
+/// The one cluster version that this build implements. It covers the members' messages, the stored
+/// format and what the application does with an entry.
+pub const CLUSTER_VERSION: u32 = 8;

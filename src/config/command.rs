@@ -20,7 +20,7 @@ use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{ConfigVerb, Exit, suggest_configs};
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::check::{check, host_is_local};
-use aegis_updates_server::config::compat::inferred_database_address;
+use aegis_updates_server::config::defaults::inferred_database_address;
 use aegis_updates_server::config::example::EXAMPLE;
 use aegis_updates_server::config::load::load;
 

@@ -29,12 +29,6 @@ pub mod check {
     pub use aegis_updates_server::config::check::{Problem, check, host_is_local};
 }
 
-/// Fills in defaults for configuration files that an earlier release accepted.
-#[doc(hidden)]
-pub mod compat {
-    pub use aegis_updates_server::config::compat::{fill_defaults, inferred_database_address};
-}
-
 /// The `[database]` table: how the daemon reaches, starts and manages the local database.
 pub mod database {
     pub use aegis_updates_server::config::database::{

@@ -20,6 +20,3 @@ pub use aegis_updates_server::{
     DaemonError as Error, DataDirectory, EXIT_CONFIGURATION, EXIT_STORAGE, HostError, Identity,
     ServeOptions as Options, supervisor_settings,
 };
-// Names from an earlier release.
-#[doc(hidden)]
-pub use aegis_updates_server::{DataDirectory as Places, supervisor_settings as resident_settings};

@@ -90,7 +90,7 @@ pub type Source = Arc<dyn Fn(String) -> BoxFuture<'static, Result<Vec<u8>, Error
 ///
 /// The cluster aborts a proposal that exceeds a timeout, even if the caller has exited. Its own
 /// limits apply if they are lower: 5 minutes to start, 10 seconds for the approvals, and 10 pending
-/// snapshots. Below cluster version 3, a timeout ends only the caller's wait.
+/// snapshots.
 #[derive(Debug, Clone, Copy)]
 pub struct SnapshotConfig {
     /// How long to wait for a proposed snapshot to activate the writer fence.
@@ -162,20 +162,7 @@ pub struct UpgradeStatus {
 }
 
 /// The staging progress of one active plan.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ActiveUpgrade {
-    /// The version being rolled. Empty if the plan has no release, as in a rollback.
-    pub version: String,
-    /// How many of the nodes that count towards `threshold` have finished staging.
-    pub ready_count: usize,
-    /// The number of nodes in the plan, including skipped and failed ones.
-    pub total_devices: usize,
-    /// The number of nodes that must finish staging before the first is updated.
-    ///
-    /// A plan waits for all of its nodes, except those that were skipped or rolled back, have
-    /// failed or need an operator. Staging is complete when `ready_count` equals `threshold`.
-    pub threshold: usize,
-}
+pub type ActiveUpgrade = UpgradeProgress;
 
 impl MaintenanceService {
     /// Creates a client of the local daemon, without connecting to it.
@@ -231,15 +218,13 @@ impl MaintenanceService {
         target_epoch: Epoch,
         state_digest: Hash32,
     ) -> Result<(), Error> {
-        let listing = self.snapshots().await?;
-        let limits = self.config.snapshot.limits();
         let body = ProposeSnapshot {
             epoch: Some(target_epoch.0),
             digest: Some(state_digest),
             databases: false,
-            limits: listing.accepts_limits.then_some(limits),
+            limits: Some(self.config.snapshot.limits()),
         };
-        let pending = listing.pending;
+        let pending = self.snapshots().await?.pending;
         if pending >= self.config.snapshot.max_proposals {
             let detail =
                 format!("too many state snapshots are pending ({pending}); wait for one to finish");
@@ -428,22 +413,13 @@ impl MaintenanceService {
         Ok(self.client()?.cached_value(key).await?)
     }
 
-    /// Returns the staging progress of every plan that is active or needs approvals to start.
-    /// [`Self::upgrade_progress`] also returns their IDs and approvals.
+    /// Returns the result of [`Self::upgrade_progress`] as an [`UpgradeStatus`].
     ///
     /// # Errors
     ///
     /// Returns an error if the daemon cannot read the cluster state.
     pub async fn upgrade_status(&self) -> Result<UpgradeStatus, Error> {
-        let upgrades = self.upgrade_progress().await?.into_iter();
-        let active_upgrades = upgrades
-            .map(|upgrade| ActiveUpgrade {
-                version: upgrade.version,
-                ready_count: upgrade.ready_count,
-                total_devices: upgrade.total_devices,
-                threshold: upgrade.threshold,
-            })
-            .collect();
+        let active_upgrades = self.upgrade_progress().await?;
         Ok(UpgradeStatus { active_upgrades })
     }
 

@@ -130,8 +130,8 @@ impl OtaManager {
         // The response contains either the whole plan or only its ID.
         let plan = match created.plan {
             PlanRef::Whole(plan) => *plan,
-            PlanRef::Named { id } => {
-                let response: PlanResponse = client.plan(&id).await?;
+            PlanRef::Named(plan) => {
+                let response: PlanResponse = client.plan(&plan.id).await?;
                 response.plan
             }
         };

@@ -38,7 +38,8 @@ pub struct ScopeStatus {
 }
 
 impl MaintenanceService {
-    /// Returns the entries of [`Self::upgrade_status`] with their plan IDs and approvals.
+    /// Returns the staging progress and the approvals of every plan that is active or needs
+    /// approvals to start, oldest first.
     ///
     /// # Errors
     ///
@@ -127,10 +128,8 @@ impl MaintenanceService {
     /// Returns `unknown_plan` if the plan does not exist.
     pub async fn failure_class(&self, plan: &str) -> Result<Option<FailureClass>, Error> {
         let plan = self.read_plan(plan).await?;
-        // An older daemon does not report `failure`.
-        let node_failure = plan.nodes.iter().find_map(|node| node.class);
-        let failure = plan.failure.or(plan.turned_for).or(node_failure);
-        Ok(failure.or(plan.quorum_lost.then_some(FailureClass::QuorumLost)))
+        let quorum_lost = plan.quorum_lost.then_some(FailureClass::QuorumLost);
+        Ok(plan.failure.or(quorum_lost))
     }
 
     async fn read_plan(&self, id: &str) -> Result<Plan, Error> {

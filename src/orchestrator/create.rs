@@ -153,6 +153,6 @@ fn hash(path: &Path) -> io::Result<Digest> {
 async fn create(client: &Client, body: &CreatePlan) -> Result<UpdatePlan, Error> {
     Ok(match client.create_plan(body).await?.plan {
         PlanRef::Whole(plan) => (*plan).into(),
-        PlanRef::Named { id } => client.plan_status(&id).await?.plan.into(),
+        PlanRef::Named(plan) => client.plan_status(&plan.id).await?.plan.into(),
     })
 }

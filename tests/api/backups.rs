@@ -1,26 +1,26 @@
-//! Tests that a cluster-state backup restores whole, at the largest size that the limits allow.
+//! Tests that a cluster-state backup restores whole, at the largest size that the limits allow, and
+//! that a backup of a newer cluster version is rejected.
 
-use aegis_updates_cluster::state_machine::commands::RaiseVersion;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::access::token::Permission;
+use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::limits::{CACHE_FLOORS_MAX, CACHE_KEY_LENGTH_MAX, TOKENS_MAX};
-use aegis_updates_model::base::version::{Cluster, Supported};
+use aegis_updates_model::base::version::Cluster;
 use aegis_updates_testbed::in_process::fixtures::{node_name, submission, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
 
-use crate::client_rejections::ApiRequest;
+use crate::client_rejections::{ApiRequest, Case};
 
-async fn rig(nodes: u64) -> Rig {
-    let rig = Rig::with_nodes(nodes).await;
-    let supported = (1..=nodes).map(|member| (node_name(member), Supported::THIS_BUILD));
-    let raise = RaiseVersion {
-        to: Some(Cluster::SECOND),
-        supported: supported.collect(),
-    };
-    rig.must_apply(ME, raise.into()).await;
-    rig
+/// The backup is from a newer cluster version.
+pub async fn cluster_version() -> Case {
+    let newer = Cluster(Cluster::CURRENT.0 + 1);
+    let settings = json!({ "cluster": null, "version": newer, "next_plan": 1, "cache_floor": 0 });
+    let row = Base64::from(rmp_serde::to_vec_named(&settings).unwrap());
+    let rows = json!([{ "key": "settings", "value": row }]);
+    let body = json!({ "cluster": "lost", "epoch": 1, "rows": rows });
+    (Rig::with_nodes(1).await, ApiRequest::post("/records", body))
 }
 
 async fn send(rig: &Rig, request: ApiRequest) -> serde_json::Value {
@@ -32,7 +32,7 @@ async fn send(rig: &Rig, request: ApiRequest) -> serde_json::Value {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "fills a table to its limit: cargo xtask test --real"]
 async fn largest_backup_restores_with_holds_and_labels() {
-    let old = rig(2).await;
+    let old = Rig::with_nodes(2).await;
     let keys: Vec<String> = (0..CACHE_FLOORS_MAX)
         .map(|number| format!("{number:0CACHE_KEY_LENGTH_MAX$}"))
         .collect();
@@ -62,7 +62,7 @@ async fn largest_backup_restores_with_holds_and_labels() {
     let backup = send(&old, ApiRequest::get("/records")).await;
 
     // The second node has not joined the new cluster yet.
-    let new = rig(1).await;
+    let new = Rig::with_nodes(1).await;
     let body =
         json!({ "cluster": backup["cluster"], "epoch": backup["epoch"], "rows": backup["rows"] });
     let restore = ApiRequest::post("/records", body).header("x-reason", "a test");

@@ -12,7 +12,7 @@
 
 use aegis_updates_cluster::state_machine::commands::{
     Change, ChangeSettings, ClearDrift, Command, CreateToken, JoinCluster, OpenMembership,
-    QuarantineRelease, RaiseVersion, RecordQuorumLoss, TrustRepository,
+    QuarantineRelease, RecordQuorumLoss, TrustRepository,
 };
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::access::token::Permission;
@@ -22,7 +22,6 @@ use aegis_updates_model::base::limits::{
     METADATA_SIZE_MAX, PENDING_PLANS_MAX, REASON_LENGTH_MAX, REQUEST_KEYS_MAX,
     REQUEST_KEYS_PER_PRINCIPAL_MAX, TOKENS_MAX,
 };
-use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_model::fleet::observation::{Database, Notice, Report};
 use aegis_updates_model::plans::spec::Release;
 use aegis_updates_model::plans::strategy::{OnQuorumLoss, Strategy};
@@ -37,6 +36,7 @@ use semver::Version;
 use serde_json::{Value, json};
 
 pub use super::scopes::{held_by_others, no_approver_token, not_drained, unknown_scope};
+pub use crate::backups::cluster_version;
 pub use crate::edits::{
     begun_with_other_file, none_labelled, not_rotated, nothing_fetched, token_of_another,
     too_many_labels,
@@ -388,12 +388,6 @@ pub async fn host_heard() -> Case {
 
 pub async fn host_up() -> Case {
     let rig = Rig::with_nodes(3).await;
-    let supported = (1..=3).map(|member| (node_name(member), Supported::THIS_BUILD));
-    let raise = RaiseVersion {
-        to: Some(Cluster::SECOND),
-        supported: supported.collect(),
-    };
-    rig.must_apply(ME, raise.into()).await;
     rig.send_health_samples();
     let request = ApiRequest::post("/nodes/node-2/mark-down", json!({}));
     (rig, request.header("x-reason", "its host is gone"))
@@ -486,22 +480,6 @@ pub async fn would_lose_quorum() -> Case {
 /// The cluster has two nodes and a limit of one voter.
 pub async fn voters_full() -> Case {
     (Rig::with_voters_max(2, 1).await, promote())
-}
-
-fn finalize(version: u32) -> ApiRequest {
-    ApiRequest::post("/cluster/finalize", json!({ "version": version }))
-}
-
-/// The cluster version cannot be lowered.
-pub async fn cluster_version() -> Case {
-    (Rig::with_nodes(1).await, finalize(0))
-}
-
-/// The members' builds do not support cluster version 2.
-pub async fn version_unsupported() -> Case {
-    let rig = Rig::with_nodes(3).await;
-    rig.send_health_samples();
-    (rig, finalize(2))
 }
 
 /// The replacement certificate authority is invalid.

@@ -376,6 +376,7 @@ fn is_unchanged(one: &State, other: &State) -> bool {
         floors,
         uploads,
         attempts,
+        checkpoint,
     } = one;
     let head = ClusterMeta {
         clock: other.head.clock,
@@ -396,6 +397,7 @@ fn is_unchanged(one: &State, other: &State) -> bool {
         && *floors == other.floors
         && *uploads == other.uploads
         && *attempts == other.attempts
+        && *checkpoint == other.checkpoint
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

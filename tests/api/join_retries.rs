@@ -1,18 +1,15 @@
 //! Tests that a join yields a certificate only for the admitted key and address, and only while its
 //! token is valid.
 
-use aegis_updates_cluster::state_machine::commands::{
-    Command, JoinCluster, RaiseVersion, RevokeToken,
-};
+use aegis_updates_cluster::state_machine::commands::{Command, JoinCluster, RevokeToken};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_model::access::token::REUSABLE_PREFIX;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_raft::network::PeerIdentity;
 use aegis_updates_raft::pki::{Request, public_key_hash};
 use aegis_updates_server::testing::WriteError;
 use aegis_updates_server::testing::wire::{JoinRequest, JoinResponse};
-use aegis_updates_testbed::in_process::fixtures::{join_token, joiner, node_name, submission};
+use aegis_updates_testbed::in_process::fixtures::{join_token, joiner, submission};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 
 /// Returns the second node's join command and certificate request, with a new key.
@@ -25,12 +22,6 @@ fn host() -> (JoinCluster, String) {
 
 async fn rig_with_token(id: &str) -> Rig {
     let rig = Rig::with_nodes(1).await;
-    let supported = [(node_name(1), Supported::THIS_BUILD)];
-    let raise = RaiseVersion {
-        to: Some(Cluster::SECOND),
-        supported: supported.into(),
-    };
-    rig.must_apply(ME, raise.into()).await;
     rig.must_apply(ME, join_token(id, Digest::of(b"secret")))
         .await;
     rig
@@ -41,7 +32,6 @@ async fn is_admitted(rig: &Rig, command: &JoinCluster, csr: &str) -> bool {
         owned_by: None,
         joiner: command.clone(),
         csr_pem: csr.to_owned(),
-        supports: Some(Supported::THIS_BUILD),
     };
     match rig
         .member_service

@@ -16,7 +16,6 @@
 mod backups;
 mod cli;
 mod client_rejections;
-mod cluster_version;
 mod command_sweep;
 mod edits;
 mod encodings;
@@ -37,6 +36,7 @@ mod sample_commands;
 mod scopes;
 mod screenshots;
 mod signed_restrictions;
+mod split_cluster;
 mod state_snapshots;
 mod test_peer;
 mod watchers;
@@ -145,7 +145,6 @@ refusals! {
         WouldLoseQuorum 422 would_lose_quorum,
         VotersFull 422 voters_full,
         ClusterVersion 409 cluster_version,
-        VersionUnsupported 409 version_unsupported,
         CaNotReplaced 422 ca_not_replaced,
         WriterFenced 423 writer_fenced,
         UnknownSnapshot 404 unknown_snapshot,

@@ -19,12 +19,11 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::base::limits::{GRANT_AGE_MAX, NODES_MAX};
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_model::fleet::intent::{Permit, PermitKind};
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Observation, Report};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_raft::network::{JOIN, request_join};
-use aegis_updates_raft::pki::{Request, fingerprint};
+use aegis_updates_raft::pki::{Request, fingerprint, public_key_hash};
 use aegis_updates_server::testing::wire::{
     JoinRequest, JoinResponse, PermitRequest, PermitResponse, SubmitRequest, SubmitResponse,
 };
@@ -43,6 +42,7 @@ const SECOND_MEMBER: MemberId = MemberId(2);
 
 /// A request to the member under test, which runs in a `Rig` and has the ID `ME`.
 pub enum MemberRequest {
+    /// A join request.
     Join(JoinCluster),
     /// A permit request from the host of the second node.
     Permit(Permit),
@@ -56,7 +56,7 @@ impl MemberRequest {
     /// Sends the request and returns its rejection. Panics on any other outcome.
     pub async fn send(self, rig: &Rig) -> Refusal {
         match self {
-            Self::Join(joiner) => match join(rig, joiner, None).await {
+            Self::Join(joiner) => match join(rig, joiner).await {
                 JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => refusal,
                 other => panic!("expected a rejection, got {other:?}"),
             },
@@ -109,13 +109,14 @@ async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
     response
 }
 
-/// Sends a join request without a certificate, and returns its rejection.
-pub async fn join(rig: &Rig, joiner: JoinCluster, supports: Option<Supported>) -> JoinResponse {
+/// Sends a join request without a certificate, for a new key.
+async fn join(rig: &Rig, mut joiner: JoinCluster) -> JoinResponse {
+    let csr_pem = Request::create().unwrap().csr_pem;
+    joiner.key = Some(Digest::from_bytes(public_key_hash(&csr_pem).unwrap()));
     let payload = JoinRequest {
         owned_by: None,
         joiner,
-        csr_pem: Request::create().unwrap().csr_pem,
-        supports,
+        csr_pem,
     };
     let request = Message::post(JOIN)
         .body(Bytes::from(wire::encode(&payload).unwrap()))

@@ -2,10 +2,8 @@
 //! data-directory copies. The CLI binary runs against a real, in-process member (`Rig`), whose host
 //! has the copies `c-1` and `c-2`.
 
-use aegis_updates_cluster::state_machine::commands::RaiseVersion;
 use aegis_updates_host::{ClusterLink as _, ProposalError};
 use aegis_updates_model::access::principal::Role;
-use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::observation::{Notice, Report};
@@ -20,17 +18,6 @@ use serde_json::{Value, json};
 
 use crate::cli::{CliOutput, Operator};
 use crate::client_rejections::ApiRequest;
-
-async fn rig(nodes: u64, version: Cluster) -> Rig {
-    let rig = Rig::with_nodes(nodes).await;
-    let supported = (1..=nodes).map(|member| (node_name(member), Supported::THIS_BUILD));
-    let raise = RaiseVersion {
-        to: Some(version),
-        supported: supported.collect(),
-    };
-    rig.must_apply(ME, raise.into()).await;
-    rig
-}
 
 /// Reports a loss on `node-1` the way that its host does.
 async fn report_loss(rig: &Rig) -> Result<(), ProposalError> {
@@ -65,7 +52,7 @@ async fn run(rig: &Rig, command: &str, status: i32) -> String {
 /// The other record's sequence number would make the agent drop an undelivered loss.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_ignores_the_node_record_of_another_member() {
-    let rig = rig(2, Cluster::THIRD).await;
+    let rig = Rig::with_nodes(2).await;
     let link = |member| AgentLink {
         member_service: rig.member_service.clone(),
         node: node_name(member),
@@ -77,7 +64,7 @@ async fn agent_ignores_the_node_record_of_another_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn loss_is_visible_until_acknowledged() {
     const LOSS: &str = "a restart lost 23 records of vault";
-    let rig = rig(1, Cluster::THIRD).await;
+    let rig = Rig::with_nodes(1).await;
     report_loss(&rig).await.unwrap();
     let status = run(&rig, "status --check", 3).await;
     assert!(
@@ -105,7 +92,7 @@ async fn loss_is_visible_until_acknowledged() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn metrics_count_lost_and_missing_data() {
-    let rig = rig(1, Cluster::THIRD).await;
+    let rig = Rig::with_nodes(1).await;
     report_loss(&rig).await.unwrap();
     rig.send_health_samples();
     let wire::LeaderResponse::Known(mut hosts) = rig.member_service.handle_hosts() else {
@@ -133,36 +120,6 @@ async fn metrics_count_lost_and_missing_data() {
     rig.shutdown().await;
 }
 
-/// An older daemon would exit if it read one of these entries.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn new_entries_are_not_appended_below_version_three() {
-    let rig = rig(3, Cluster::SECOND).await;
-    let applied = rig.state().head.applied;
-    let result = report_loss(&rig).await;
-    assert!(
-        matches!(
-            result,
-            Err(ProposalError::Refused {
-                code: "cluster_version",
-                ..
-            })
-        ),
-        "{result:?}"
-    );
-    for request in [
-        ApiRequest::post("/nodes/node-1/acknowledge-loss", json!({})),
-        ApiRequest::post("/plan", restore(json!({}))),
-        ApiRequest::post("/plans/preview", restore(json!({}))),
-    ] {
-        assert_eq!(
-            request.send(&rig.api).await.json()["code"],
-            "cluster_version"
-        );
-    }
-    assert_eq!(rig.state().head.applied, applied);
-    rig.shutdown().await;
-}
-
 /// Returns a valid request to restore a copy, with `changes` applied.
 fn restore(mut changes: Value) -> Value {
     let mut body = json!({
@@ -175,7 +132,7 @@ fn restore(mut changes: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restore_needs_one_node_a_model_and_an_existing_copy() {
-    let rig = rig(1, Cluster::THIRD).await;
+    let rig = Rig::with_nodes(1).await;
     rig.commit_report(1, healthy_database(), Report::Noticed(Notice::Changed))
         .await;
     for changes in [
@@ -208,7 +165,7 @@ async fn restore_needs_one_node_a_model_and_an_existing_copy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn operator_lists_and_deletes_copies() {
-    let rig = rig(1, Cluster::SECOND).await;
+    let rig = Rig::with_nodes(1).await;
     rig.commit_report(1, healthy_database(), Report::Noticed(Notice::Changed))
         .await;
     assert_eq!(
@@ -240,7 +197,7 @@ async fn operator_lists_and_deletes_copies() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_serves_its_copies_to_peers() {
-    let rig = rig(1, Cluster::THIRD).await;
+    let rig = Rig::with_nodes(1).await;
     let peers = rig.member().peer_client();
     let listed = call_peer(&peers, ME, wire::COPIES, &(), TIMEOUT).await;
     let listed: Result<Vec<CopyInfo>, String> = listed.unwrap();

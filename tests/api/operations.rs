@@ -7,14 +7,10 @@
 //! group of nodes, and a cutover is a roll of one scope. A hold blocks rolls until it expires or is
 //! released.
 
-use aegis_updates_cluster::state_machine::commands::{
-    HoldRolls, RaiseVersion, RecordUnreachable, Tick,
-};
+use aegis_updates_cluster::state_machine::commands::{HoldRolls, RecordUnreachable, Tick};
 use aegis_updates_cluster::state_machine::hold_gates;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_testbed::in_process::fixtures::{PLAN, node_name};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TEST_BINARY};
@@ -180,12 +176,6 @@ async fn successor_plan_waits_for_node_in_progress() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn editing_a_scopes_nodes_keeps_its_rollback_policy() {
     let rig = Rig::with_nodes(3).await;
-    let supported = [1, 2, 3].map(|number| (node_name(number), Supported::THIS_BUILD));
-    let raise = RaiseVersion {
-        to: None,
-        supported: supported.into(),
-    };
-    rig.must_apply(ME, raise.into()).await;
     let scope = json!({ "nodes": ["node-2"], "rollback": "manual" });
     send_expecting(&rig, ApiRequest::put("/scopes/west", scope), 200).await;
     let edit = |body| ApiRequest::post("/scopes/west/nodes", body);
@@ -202,7 +192,7 @@ async fn editing_a_scopes_nodes_keeps_its_rollback_policy() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scope_endpoints_cut_over_roll_back_and_approve() {
+async fn cutover_rolls_a_scope_and_waits_for_approvals() {
     let rig = Rig::with_nodes(3).await;
     rig.send_health_samples();
     send_expecting(
@@ -242,7 +232,7 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
     );
     send_expecting(
         &rig,
-        ApiRequest::post("/scopes/west/rollback", json!({})),
+        ApiRequest::post("/plans/p-1/rollback", json!({})),
         200,
     )
     .await;
@@ -265,40 +255,6 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
             .unwrap()
             .contains("\nplan p-2\nrevision 1\n")
     );
-    // The scope's endpoint resolves to the plan, so both endpoints must return the same rejection
-    // for this token, which created the plan.
-    let approval = ApiRequest::post(
-        "/scopes/west/approvals",
-        json!({ "revision": 1, "signature": "AA==" }),
-    );
-    let direct = ApiRequest::post("/plans/p-2/approvals", approval.body.clone().unwrap());
-    assert_eq!(
-        approval.send(&rig.api).await.json(),
-        direct.send(&rig.api).await.json()
-    );
-    // With a second pending plan in the scope, the scope's endpoint is ambiguous.
-    send_expecting(&rig, cutover(), 201).await;
-    assert_rejected(&rig, approval, 409, "no_plan_meant").await;
-    assert_eq!(rig.state().plans[&PlanId(3)].status, Status::Pending);
-    rig.shutdown().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn scope_rollback_rejects_plan_with_outside_nodes() {
-    let rig = Rig::running().await;
-    send_expecting(
-        &rig,
-        ApiRequest::put("/scopes/west", json!({ "nodes": ["node-2"] })),
-        200,
-    )
-    .await;
-    assert_rejected(
-        &rig,
-        ApiRequest::post("/scopes/west/rollback", json!({})),
-        409,
-        "no_plan_meant",
-    )
-    .await;
     rig.shutdown().await;
 }
 

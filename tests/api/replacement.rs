@@ -1,10 +1,8 @@
 //! Tests the route that replaces one member with another.
 
-use aegis_updates_cluster::state_machine::commands::RaiseVersion;
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_server::testing::Limiter;
 use aegis_updates_testbed::in_process::fixtures::node_name;
-use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use aegis_updates_testbed::in_process::rig::Rig;
 use serde_json::json;
 
 use crate::client_rejections::ApiRequest;
@@ -13,12 +11,6 @@ use crate::client_rejections::ApiRequest;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_replacement_leaves_the_scopes_unchanged() {
     let rig = Rig::with_voters_max(2, 1).await;
-    let supported = [1, 2].map(|number| (node_name(number), Supported::THIS_BUILD));
-    let raise = RaiseVersion {
-        to: None,
-        supported: supported.into(),
-    };
-    rig.must_apply(ME, raise.into()).await;
     let address = rig.listen(Limiter::default()).await;
     let scope = ApiRequest::put("/scopes/payments", json!({ "nodes": ["node-1"] }));
     scope.send(&address).await;

@@ -80,7 +80,6 @@ kinds! {
     NoArtifact 404 path(&format!("/artifacts/{}", "0".repeat(64)));
     BeyondTheEnd 416 request(artifact_request().header("range", "bytes=99-"));
     NoSuchRelease 404 path("/releases/9.9.9");
-    NoPlanMeant 409 request(ApiRequest::post("/scopes/payments/rollback", json!({})));
     NoLog 404 path("/nodes/node-1/logs");
     CopiesUnavailable 404 path("/nodes/node-2/copies");
     UnknownCopy 404 request(ApiRequest::delete("/nodes/node-1/copies/c-9"));
@@ -127,8 +126,7 @@ kinds! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_error_kind_returns_its_code_and_changes_nothing() {
-    // Create the plan `p-1` and the scope `payments`, which some cases refer to. `node-2` has no
-    // daemon.
+    // Create the plan `p-1`, which some cases refer to. `node-2` has no daemon.
     let rig = Rig::with_nodes(2).await;
     rig.create_plan(spec(
         None,
@@ -138,8 +136,6 @@ async fn every_error_kind_returns_its_code_and_changes_nothing() {
         },
     ))
     .await;
-    let scope = ApiRequest::put("/scopes/payments", json!({ "nodes": ["node-1"] }));
-    assert_eq!(scope.send(&rig.api).await.status, 200);
     for kind in ALL {
         // This kind requires a trusted repository. It is last in the table, so the repository does
         // not affect the other cases.

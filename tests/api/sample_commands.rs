@@ -4,24 +4,21 @@
 //!
 //! Node, member and plan number 9 do not exist in those states.
 
-use std::collections::BTreeMap;
-
 use aegis_updates_cluster::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_cluster::state_machine::commands::{
     AbortSnapshot, AcknowledgeLoss, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change,
     ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, EditScope,
     ExecutePlan, HoldRolls, InheritNode, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown,
     MarkNodeUp, OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal,
-    PublishPolicy, PutScope, QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold,
-    ReleaseSlot, ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken,
-    RollBackPlan, RotateToken, ScheduleRolls, SkipNode, StartCaRotation, TrustRepository,
-    UndrainNode, UpdateMetadata,
+    PublishPolicy, PutScope, QuarantineRelease, RecordUpload, ReleaseHold, ReleaseSlot,
+    ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan,
+    RotateToken, ScheduleRolls, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
+    UpdateMetadata,
 };
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{MemberId, PlanId, SnapshotId};
-use aegis_updates_model::base::version;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::Direction;
@@ -179,8 +176,7 @@ pub fn release_commands() -> Vec<Command> {
     vec![trust, quarantine, update_metadata, lift, schedule, publish]
 }
 
-/// Commands for forming and joining a cluster, settings, CA rotation, the cluster version and
-/// membership changes.
+/// Commands for forming and joining a cluster, settings, CA rotation and membership changes.
 pub fn membership_commands() -> Vec<Command> {
     let founder = founder("another", node_name(1));
     let mut commands = vec![
@@ -204,12 +200,6 @@ pub fn membership_commands() -> Vec<Command> {
         certificate_pem: String::new(),
         authority: Digest::of(b"new"),
     }));
-    for to in [None, Some(0), Some(1), Some(2)] {
-        commands.push(Command::RaiseVersion(RaiseVersion {
-            to: to.map(version::Cluster),
-            supported: BTreeMap::new(),
-        }));
-    }
     for node in nodes() {
         let changes = [
             Change::Promote { node: node.clone() },

@@ -7,14 +7,13 @@
 //! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`.
 
 use aegis_updates_cluster::state_machine::commands::{
-    AbortSnapshot, ChangeSettings, Command, ProposeSnapshot, RaiseVersion,
+    AbortSnapshot, ChangeSettings, Command, ProposeSnapshot,
 };
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::ids::SnapshotId;
 use aegis_updates_model::base::limits::SNAPSHOTS_WAITING_MAX;
-use aegis_updates_model::base::version::{Cluster, Supported};
-use aegis_updates_testbed::in_process::fixtures::{node_name, token};
+use aegis_updates_testbed::in_process::fixtures::token;
 use aegis_updates_testbed::in_process::rig::{ME, Rig};
 use serde_json::json;
 
@@ -95,24 +94,14 @@ pub async fn too_many_snapshots() -> Case {
     (rig, ApiRequest::post("/snapshots", json!({})))
 }
 
-async fn rig_at_third_version() -> Rig {
-    let rig = Rig::with_nodes(1).await;
-    let raise = RaiseVersion {
-        to: Some(Cluster::THIRD),
-        supported: [(node_name(1), Supported::THIS_BUILD)].into(),
-    };
-    rig.must_apply(ME, raise.into()).await;
-    rig
-}
-
 pub async fn snapshot_approvals_out_of_range() -> Case {
     let request = ApiRequest::post("/cluster/settings", json!({ "snapshot_approvals": 2 }));
-    (rig_at_third_version().await, request)
+    (Rig::with_nodes(1).await, request)
 }
 
 /// The only voter has sent no health sample.
 pub async fn snapshot_voters_unreachable() -> Case {
-    let rig = rig_at_third_version().await;
+    let rig = Rig::with_nodes(1).await;
     let settings = ChangeSettings {
         snapshot_approvals: Some(1),
         ..ChangeSettings::default()

@@ -301,7 +301,6 @@ impl TestCluster {
                 observe_only: false,
             },
             csr_pem: request.csr_pem.clone(),
-            supports: None,
         };
         // Join through the last member, which forwards the request to the holder of the CA's key.
         let contact = self.members.last().unwrap();

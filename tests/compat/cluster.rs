@@ -1,5 +1,5 @@
 //! Runs a cluster of three real daemons for the compatibility tests. It uses only the CLI, the HTTP
-//! API and configuration keys that have been released, so that both an old release and the current
+//! API and configuration keys that have been released, so that both the previous release and the current
 //! build can run it.
 
 use std::fs::{self, File};
@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_testbed::api::Api;
-use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
+use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::ports::lock_path;
 use aegis_updates_testbed::support::daemon;
 use aegis_updates_testbed::support::origin::Origin;
@@ -25,16 +24,14 @@ pub const NODES: [&str; 3] = ["db1", "db2", "db3"];
 /// A fourth host, which is a member only while a test joins it. A plan updates it first.
 pub const SPARE: &str = "db0";
 pub const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_aegis-updates");
-/// The newest cluster version that the current build supports. A new cluster starts at it.
-pub const NEWEST_VERSION: u32 = Supported::THIS_BUILD.newest.0;
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 /// The address of the release server. Member addresses and release URLs are part of the stored
 /// state, so they are fixed.
 pub const ORIGIN: &str = "127.0.35.100:7400";
 
 pub struct Cluster {
-    /// The build that is started next, and whose CLI is used.
-    pub program: PathBuf,
+    /// The build of the daemons and the CLI.
+    program: PathBuf,
     pub environment: Vec<(&'static str, String)>,
     daemons: [Option<Child>; 4],
     _origin: Origin,
@@ -59,12 +56,6 @@ fn hosts() -> impl Iterator<Item = &'static str> {
 
 fn position(node: &str) -> usize {
     hosts().position(|name| name == node).unwrap()
-}
-
-/// Returns the path of the released binary that `cargo xtask` built.
-pub fn released_build() -> PathBuf {
-    let path = std::env::var_os("RELEASED_BUILD");
-    path.expect("run this test through `cargo xtask`").into()
 }
 
 impl Cluster {
@@ -139,6 +130,11 @@ impl Cluster {
         }
     }
 
+    /// Returns the hosts whose daemons were started and not stopped.
+    pub fn running(&self) -> Vec<&'static str> {
+        Vec::from_iter(hosts().filter(|node| self.daemons[position(node)].is_some()))
+    }
+
     /// Sends SIGTERM to a daemon and waits for its exit. The database keeps running.
     pub async fn stop(&mut self, node: &str) {
         let mut daemon = self.daemons[position(node)].take().unwrap();
@@ -150,7 +146,7 @@ impl Cluster {
     }
 
     pub async fn stop_all(&mut self) {
-        for node in NODES {
+        for node in self.running() {
             self.stop(node).await;
         }
     }
@@ -171,14 +167,18 @@ impl Cluster {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Sends one GET request with the administrator's token. Returns the body of a successful
-    /// response.
-    pub async fn try_get(&self, node: &str, path: &str) -> Option<Value> {
+    /// Returns a client with the administrator's token.
+    pub fn api(&self) -> Api {
         let token = fs::read_to_string(self.path("admin.token")).unwrap();
-        let api = Api {
+        Api {
             members: Vec::new(),
             token: token.trim().to_owned(),
-        };
+        }
+    }
+
+    /// Sends one GET request, and returns the body of a successful response.
+    pub async fn try_get(&self, node: &str, path: &str) -> Option<Value> {
+        let api = self.api();
         // A token may make 50 requests a second to each member.
         tokio::time::sleep(Duration::from_millis(25)).await;
         let response = api
@@ -216,17 +216,6 @@ impl Cluster {
         }
     }
 
-    /// The PIDs of the processes whose first argument is `argument`.
-    pub fn pids(&self, argument: &str) -> Vec<u32> {
-        let mut pids = processes_under(&self.path(""));
-        pids.retain(|pid| {
-            let command_line =
-                fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            command_line.split('\0').nth(1) == Some(argument)
-        });
-        pids
-    }
-
     /// Waits until a database is listening, and returns the body of its health response.
     pub async fn database_health(&self, node: &str) -> String {
         let connect = async || TcpStream::connect(database_address(node)).await.ok();
@@ -238,10 +227,6 @@ impl Cluster {
         let mut response = String::new();
         stream.read_to_string(&mut response).await.unwrap();
         response.split_once("\r\n\r\n").unwrap().1.to_owned()
-    }
-
-    pub fn database_pids(&self) -> [Vec<u32>; 3] {
-        NODES.map(|node| self.pids(&database_address(node)))
     }
 }
 

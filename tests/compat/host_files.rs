@@ -1,5 +1,5 @@
 //! Loads the configuration files that a released `adopt --set-up` wrote for Aegis under PM2. The
-//! `released_files` tests of the host crate load the other files of that fixture.
+//! `migration` tests of the host crate load the other files of that fixture.
 
 use std::fs::File;
 use std::io;
@@ -7,18 +7,19 @@ use std::io;
 use aegis_updates::config::load;
 use ruzstd::decoding::StreamingDecoder;
 
-use crate::fixture::{self, RELEASE_0_6, VERSION_6};
+use crate::fixture::Fixture;
+use crate::table;
 
 /// The loader rejects an unknown key, so it cannot drop one.
 #[test]
 fn released_configurations_load() {
-    for commit in [VERSION_6, RELEASE_0_6] {
-        assert_configurations_load(commit);
+    for fixture in table::ALL.iter().filter(|it| it.has_host_files) {
+        assert_configurations_load(fixture);
     }
 }
 
-fn assert_configurations_load(commit: &str) {
-    let file = File::open(fixture::archive(&format!("{commit}-host"))).unwrap();
+fn assert_configurations_load(fixture: &Fixture) {
+    let file = File::open(fixture.host_archive()).unwrap();
     let mut archive = tar::Archive::new(StreamingDecoder::new(file).unwrap());
     let mut nodes = Vec::new();
     for entry in archive.entries().unwrap() {
@@ -31,5 +32,10 @@ fn assert_configurations_load(commit: &str) {
             nodes.push(config.node.name.to_string());
         }
     }
-    assert_eq!(nodes, ["axonml", "dashboard", "nexusscribe"], "{commit}");
+    assert_eq!(
+        nodes,
+        ["axonml", "dashboard", "nexusscribe"],
+        "{}",
+        fixture.name
+    );
 }

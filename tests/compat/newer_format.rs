@@ -1,20 +1,20 @@
-//! Tests the format numbers in stored data, using real daemons.
-//!
-//! The current build must reject data in a newer format. It must also not write a number that the
-//! previous release rejects until an operator runs `cluster finalize`, which raises the cluster
-//! version and rules out a downgrade.
+//! Tests that the current build rejects the data of a newer release, and leaves it unchanged.
 
 use std::fs;
 use std::process::Output;
 
 use aegis_updates_model::base::base64::Base64;
-use aegis_updates_testbed::api::Api;
+use aegis_updates_model::base::version;
+use aegis_updates_testbed::support::programs::assert_prints;
 use serde_json::{Value, json};
 
-use crate::cluster::{CURRENT_BUILD, Cluster, NEWEST_VERSION, NODES, TIMEOUT, address};
-use crate::fixture::{self, FORMAT_2, Scene};
+use crate::cluster::{CURRENT_BUILD, Cluster, TIMEOUT, address};
+use crate::fixture::Scene;
 use crate::scenario;
+use crate::store::Store;
+use crate::table::{self, PREVIOUS_RELEASE};
 
+const CURRENT_VERSION: u32 = version::Cluster::CURRENT.0;
 /// The ownership marker, a file beside the database's binary that names the managing cluster.
 const MARKER: &str = ".database.aegis-updates-cluster";
 const NEWER_FORMAT_JSON: &str = r#"{"format":99,"unknown":true}"#;
@@ -30,10 +30,19 @@ fn assert_rejected(output: &Output, context: &str) {
     );
 }
 
+/// Runs the daemon of `db1`, which must exit because of its stored data.
+async fn fail_to_start(cluster: &Cluster) -> Output {
+    let serve = cluster.serve_command("db1").output();
+    let exited = tokio::time::timeout(TIMEOUT, serve).await;
+    let output = exited.expect("the daemon exits").unwrap();
+    assert_eq!(output.status.code(), Some(EXIT_STORAGE), "{output:?}");
+    output
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs libfaketime: cargo xtask test --real"]
 async fn daemon_rejects_each_file_in_a_newer_format_and_leaves_it_unchanged() {
-    let (cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
+    let (cluster, _) = table::find(PREVIOUS_RELEASE).unpack(Scene::Paused).await;
     for (file, newer) in [
         ("updater/member.json", NEWER_FORMAT_JSON),
         ("updater/joining.json", NEWER_FORMAT_JSON),
@@ -48,13 +57,7 @@ async fn daemon_rejects_each_file_in_a_newer_format_and_leaves_it_unchanged() {
         let path = cluster.path("db1").join(file);
         let original = fs::read(&path).ok();
         fs::write(&path, newer).unwrap();
-        let serve = cluster.serve_command("db1").output();
-        let output = tokio::time::timeout(TIMEOUT, serve)
-            .await
-            .expect(file)
-            .unwrap();
-        assert_rejected(&output, file);
-        assert_eq!(output.status.code(), Some(EXIT_STORAGE), "{file}");
+        assert_rejected(&fail_to_start(&cluster).await, file);
         assert_eq!(fs::read_to_string(&path).unwrap(), newer, "{file}");
         match original {
             Some(bytes) => fs::write(&path, bytes).unwrap(),
@@ -85,16 +88,11 @@ async fn newer_backup_and_journal_export_are_rejected() {
 async fn backup_of_a_newer_cluster_version_is_rejected() {
     let mut cluster = Cluster::new(CURRENT_BUILD).await;
     scenario::form(&mut cluster).await;
-    let token = fs::read_to_string(cluster.path("admin.token")).unwrap();
-    let api = Api {
-        members: Vec::new(),
-        token: token.trim().to_owned(),
-    };
-    // Restore a minimal backup through `/records`. The newest supported cluster version succeeds
-    // without an error code.
+    let api = cluster.api();
+    // The current version succeeds, without an error code.
     for (version, code) in [
-        (NEWEST_VERSION + 1, json!("cluster_version")),
-        (NEWEST_VERSION, Value::Null),
+        (CURRENT_VERSION + 1, json!("cluster_version")),
+        (CURRENT_VERSION, Value::Null),
     ] {
         let settings =
             json!({ "cluster": null, "version": version, "next_plan": 1, "cache_floor": 0 });
@@ -110,25 +108,20 @@ async fn backup_of_a_newer_cluster_version_is_rejected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime: cargo xtask test --real"]
-async fn marker_and_store_get_their_format_number_at_finalize() {
-    let (mut cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
-    cluster.start_all().await;
-    // Returns the format numbers in a node's ownership marker and Raft store.
-    let formats = |node: &str| {
-        let read = |file| fs::read_to_string(cluster.path(node).join(file)).unwrap();
-        let marker: Value = serde_json::from_str(&read(MARKER)).unwrap();
-        (marker["format"].as_u64(), read("updater/raft/format"))
-    };
-    assert_eq!(cluster.get("db1", "/cluster").await["version"], 1);
-    for node in NODES {
-        assert_eq!(formats(node), (None, "1\n".to_owned()), "{node}");
-    }
-    scenario::finalize(&cluster).await;
-    for node in NODES {
-        let is_raised = async || (formats(node) == (Some(2), "2\n".to_owned())).then_some(());
-        cluster
-            .wait_for("the format numbers are written", is_raised)
-            .await;
-    }
+async fn daemon_rejects_the_state_of_a_newer_cluster_version_and_leaves_it_unchanged() {
+    let mut cluster = Cluster::new(CURRENT_BUILD).await;
+    scenario::form(&mut cluster).await;
+    cluster.stop_all().await;
+    let mut head = Store::read(&cluster, "db1").head();
+    head["version"] = json!(CURRENT_VERSION + 1);
+    Store::write_head(&cluster, "db1", &head);
+    let before = Store::read(&cluster, "db1");
+
+    let output = fail_to_start(&cluster).await;
+    let found = format!("version {}", CURRENT_VERSION + 1);
+    assert_prints(&output.stderr, &[&found, "start the newer daemon"]);
+    let after = Store::read(&cluster, "db1");
+    assert!(
+        after.state == before.state && after.log == before.log && after.journal == before.journal
+    );
 }

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use serde_json::{Map, Value, json};
 
-use crate::cluster::{Cluster, NODES, released_build};
+use crate::cluster::{Cluster, NODES};
 use crate::fixture::{self, Manifest, Scene};
 use crate::scenario;
 
@@ -29,33 +29,25 @@ const EXCLUDED: [&str; 7] = [
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask fixture COMMIT"]
 async fn record_fixture() {
-    let commit = released_commit();
+    let [commit, program] = ["RELEASED_COMMIT", "RELEASED_BUILD"]
+        .map(|name| std::env::var(name).expect("run `cargo xtask fixture COMMIT`"));
     let output = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::new(released_build()).await;
+    let mut cluster = Cluster::new(program).await;
     // Build a Raft snapshot every 100 entries, so that the fixture contains one.
     cluster
         .environment
         .push(("AEGIS_UPDATES_IMAGE_EVERY", "100".to_owned()));
     scenario::form(&mut cluster).await;
     scenario::add_history(&cluster).await;
-    if ![fixture::FORMAT_1, fixture::FORMAT_2].contains(&commit.as_str()) {
-        scenario::add_version_2_features(&cluster).await;
-    }
-    let version = cluster.get("db1", "/cluster").await["version"].as_u64();
-    if version >= Some(6) {
-        scenario::add_version_4_and_6_features(&mut cluster).await;
-    } else if version >= Some(4) {
-        scenario::add_version_4_features(&mut cluster).await;
-    }
-    if version >= Some(5) {
-        scenario::add_version_5_features(&cluster).await;
-    }
-    if version >= Some(3) {
-        scenario::add_version_3_features(&cluster).await;
-    }
-    if commit != fixture::FORMAT_1 {
-        scenario::add_format_2_features(&cluster).await;
-    }
+    scenario::add_token_kinds(&cluster).await;
+    scenario::add_replaced_node(&mut cluster).await;
+    scenario::add_kept_wait(&cluster).await;
+    scenario::add_rotation_and_hold(&cluster).await;
+    scenario::add_policies(&cluster).await;
+    scenario::add_scope_and_cache_floors(&cluster).await;
+    scenario::require_signatures(&cluster).await;
+    scenario::save_output(&cluster, "backup.jsonl", "cluster backup").await;
+    scenario::save_output(&cluster, "journal.jsonl", "journal export").await;
 
     let plan = scenario::start_roll(&cluster).await;
     save(&mut cluster, &plan, output.path(), Scene::InProgress).await;
@@ -66,12 +58,8 @@ async fn record_fixture() {
     cluster.wait_for_plan(&plan, is_paused_and_idle).await;
     save(&mut cluster, &plan, output.path(), Scene::Paused).await;
 
-    cluster
-        .run(
-            "db1",
-            &format!("plan resume {plan} --rollback --yes {}", detach()),
-        )
-        .await;
+    let rollback = format!("plan resume {plan} --rollback --yes --detach");
+    cluster.run("db1", &rollback).await;
     let is_rolling_back =
         |plan: &Value| plan["status"] == "RollingBack" && scenario::has_node(plan, "Draining");
     cluster.wait_for_plan(&plan, is_rolling_back).await;
@@ -97,9 +85,7 @@ async fn record_fixture() {
 async fn save(cluster: &mut Cluster, plan: &str, output: &Path, scene: Scene) {
     let mut responses = Map::new();
     for path in fixture::COMPARED_ROUTES {
-        if let Some(response) = cluster.try_get("db1", path).await {
-            responses.insert(path.to_owned(), response);
-        }
+        responses.insert(path.to_owned(), cluster.get("db1", path).await);
     }
     if scene == Scene::Paused {
         leave_an_entry_unapplied(cluster).await;
@@ -142,7 +128,7 @@ async fn leave_an_entry_unapplied(cluster: &Cluster) {
     for node in followers() {
         fs::write(cluster.path(node).join("fail-point"), "state.before").unwrap();
     }
-    let cancel = format!("plan cancel {} --yes {}", fixture::PENDING_PLAN, detach());
+    let cancel = format!("plan cancel {} --yes --detach", fixture::PENDING_PLAN);
     cluster.try_run(leader, &cancel).await;
     let were_killed = async || {
         let reached = |node| cluster.path(node).join("fail-point.reached").exists();
@@ -156,20 +142,6 @@ async fn leave_an_entry_unapplied(cluster: &Cluster) {
         cluster.get(leader, &plan).await["plan"]["status"],
         "Cancelled"
     );
-}
-
-fn released_commit() -> String {
-    std::env::var("RELEASED_COMMIT").unwrap()
-}
-
-/// Returns the flag that makes a command return without waiting for its plan. The first release
-/// never waits, and has no such flag.
-fn detach() -> &'static str {
-    if released_commit() == fixture::FORMAT_1 {
-        ""
-    } else {
-        "--detach"
-    }
 }
 
 fn run(command: &mut Command) {

@@ -12,13 +12,13 @@ use aegis_updates_model::base::digest::Digest;
 use serde_json::Value;
 
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, SPARE, address};
-use crate::fixture::{KEPT_WAIT_PLAN, SPARE_PLAN, SPARE_SCOPE};
+use crate::fixture::{SPARE_PLAN, SPARE_SCOPE};
 
 /// The `plan create` options for every plan. They shorten the waits after a node restarts, and make
 /// a quorum loss pause the plan instead of rolling it back.
 const PLAN_OPTIONS: &str = "--soak 200ms --ready-settle 100ms --on-quorum-loss pause";
 /// Creates a join token that lasts as long as the other tokens. Until the recording machine reboots,
-/// the cluster's clock can briefly jump to the real date despite libfaketime. Cluster version 5 undoes
+/// the cluster's clock can briefly jump to the real date despite libfaketime. The cluster undoes
 /// that jump, which changes the expiry time of every token that it expired.
 const JOIN_TOKEN: &str = "cluster join-token --ttl 90d";
 /// The version that `start_roll` installs.
@@ -63,15 +63,13 @@ pub fn with_token(name: &str) -> String {
 }
 
 /// Creates a plan, and returns its ID.
-pub async fn create_plan(cluster: &Cluster, arguments: &str) -> String {
+async fn create_plan(cluster: &Cluster, arguments: &str) -> String {
     let create = format!(
         "plan create {arguments} {PLAN_OPTIONS} -o json {}",
         with_token("admin")
     );
     let created: Value = serde_json::from_str(&cluster.run("db1", &create).await).unwrap();
-    // The output has the plan either under `plan` or at the top level, depending on the build.
-    let plan = created.get("plan").unwrap_or(&created);
-    plan["id"].as_str().unwrap().to_owned()
+    created["plan"]["id"].as_str().unwrap().to_owned()
 }
 
 /// Repeats a command on `db1` until it succeeds.
@@ -167,9 +165,8 @@ pub async fn add_history(cluster: &Cluster) {
     create_plan(cluster, &publish(cluster, "1.2.3")).await;
 }
 
-/// Uses the features that version 2 of the on-disk format introduced.
-/// From here on, plans need a signed release and an approval.
-pub async fn add_format_2_features(cluster: &Cluster) {
+/// Publishes `NEW_VERSION` in a repository. From here on, plans need a signed release and an approval.
+pub async fn require_signatures(cluster: &Cluster) {
     publish(cluster, NEW_VERSION);
     for command in [
         "release keygen root.key",
@@ -182,6 +179,16 @@ pub async fn add_format_2_features(cluster: &Cluster) {
         &format!(
             "release trust origin/signed/metadata/1.root.json --at http://{ORIGIN}/signed --yes"
         ),
+    ] {
+        cluster.run("db1", command).await;
+    }
+    let approver = "token create --role approver --id approver --key approver.key.pub";
+    save_output(cluster, "approver.token", approver).await;
+    cluster.run("db1", "cluster set --approvals 1 --yes").await;
+}
+
+pub async fn add_scope_and_cache_floors(cluster: &Cluster) {
+    for command in [
         "node label db2 role=replica",
         "scope set payments --nodes db1,db2",
         "cache invalidate prices --epoch 12 --yes",
@@ -189,15 +196,10 @@ pub async fn add_format_2_features(cluster: &Cluster) {
     ] {
         cluster.run("db1", command).await;
     }
-    let approver = "token create --role approver --id approver --key approver.key.pub";
-    save_output(cluster, "approver.token", approver).await;
-    cluster.run("db1", "cluster set --approvals 1 --yes").await;
-    save_output(cluster, "backup.jsonl", "cluster backup").await;
-    save_output(cluster, "journal.jsonl", "journal export").await;
 }
 
-/// Creates the kinds of token that cluster version 2 introduced.
-pub async fn add_version_2_features(cluster: &Cluster) {
+/// Creates a `cache` token and a reusable join token.
+pub async fn add_token_kinds(cluster: &Cluster) {
     save_output(
         cluster,
         "cache.token",
@@ -207,8 +209,7 @@ pub async fn add_version_2_features(cluster: &Cluster) {
     save_output(cluster, "join.token", &format!("{JOIN_TOKEN} --reusable")).await;
 }
 
-/// Sets the policies and the setting that cluster version 3 introduced.
-pub async fn add_version_3_features(cluster: &Cluster) {
+pub async fn add_policies(cluster: &Cluster) {
     for command in [
         "policy discovery 7m --yes",
         "policy sharing off --yes",
@@ -218,26 +219,9 @@ pub async fn add_version_3_features(cluster: &Cluster) {
     }
 }
 
-/// Leaves the record of a removed node, which cluster version 4 introduced: `SPARE` has a label, and
-/// is removed as the updated canary of `SPARE_PLAN`.
-pub async fn add_version_4_features(cluster: &mut Cluster) {
-    update_and_remove_spare(cluster, &[format!("cluster remove {SPARE} --yes")]).await;
-}
-
-/// Like `add_version_4_features`, but `db2` replaces `SPARE`. From cluster version 6, `db2` inherits
-/// its labels and its scope, and that scope keeps the removed node when it is set again.
-pub async fn add_version_4_and_6_features(cluster: &mut Cluster) {
-    let removal = [
-        format!("node label {SPARE} rack=inherited"),
-        format!("scope set {SPARE_SCOPE} --nodes {SPARE} --yes"),
-        format!("cluster replace {SPARE} --with db2 --yes"),
-        format!("scope set {SPARE_SCOPE} --nodes db2,db3 --yes"),
-    ];
-    update_and_remove_spare(cluster, &removal).await;
-}
-
-/// Joins and updates `SPARE`, stops its daemon, and removes it with the commands in `removal`.
-async fn update_and_remove_spare(cluster: &mut Cluster, removal: &[String]) {
+/// Leaves the record of a removed node. `SPARE` is updated as the canary of `SPARE_PLAN`, and `db2`
+/// then replaces it. `db2` inherits its labels and its scope, which keeps the removed node.
+pub async fn add_replaced_node(cluster: &mut Cluster) {
     write_binary(cluster, OLD_VERSION, &cluster.path(SPARE).join("database"));
     join(cluster, SPARE).await;
     retry(cluster, &format!("node label {SPARE} role=spare")).await;
@@ -251,10 +235,15 @@ async fn update_and_remove_spare(cluster: &mut Cluster, removal: &[String]) {
 
     // A node of an active plan can be removed only once it is unreachable.
     cluster.stop(SPARE).await;
-    for command in removal {
-        retry(cluster, command).await;
+    for command in [
+        format!("node label {SPARE} rack=inherited"),
+        format!("scope set {SPARE_SCOPE} --nodes {SPARE} --yes"),
+        format!("cluster replace {SPARE} --with db2 --yes"),
+        format!("scope set {SPARE_SCOPE} --nodes db2,db3 --yes"),
+        format!("plan cancel {SPARE_PLAN} --yes --detach"),
+    ] {
+        retry(cluster, &command).await;
     }
-    retry(cluster, &format!("plan cancel {SPARE_PLAN} --yes --detach")).await;
     cluster
         .wait_for_plan(SPARE_PLAN, |plan| plan["status"] == "Cancelled")
         .await;
@@ -265,14 +254,16 @@ async fn update_and_remove_spare(cluster: &mut Cluster, removal: &[String]) {
     fs::remove_file(data_dir.join("member.json")).unwrap();
 }
 
-/// Stores the fields that cluster version 5 introduced: a plan's kept waits, and the times at which
-/// a token was rotated and a hold was placed.
-pub async fn add_version_5_features(cluster: &Cluster) {
+/// Creates and cancels a plan that sets `--drain-timeout` to its default value.
+pub async fn add_kept_wait(cluster: &Cluster) {
     let arguments = publish(cluster, "1.2.5") + " --drain-timeout 60s";
-    assert_eq!(create_plan(cluster, &arguments).await, KEPT_WAIT_PLAN);
-    cluster
-        .run("db1", &format!("plan cancel {KEPT_WAIT_PLAN} --yes"))
-        .await;
+    let plan = create_plan(cluster, &arguments).await;
+    let cancel = format!("plan cancel {plan} --yes");
+    cluster.run("db1", &cancel).await;
+}
+
+/// Stores the times at which a token was rotated and a hold was placed.
+pub async fn add_rotation_and_hold(cluster: &Cluster) {
     save_output(cluster, "viewer.token", "token rotate monitor --yes").await;
     // An expired hold stays in the cluster state, and does not block the next roll.
     cluster
@@ -285,28 +276,13 @@ pub async fn add_version_5_features(cluster: &Cluster) {
     cluster.wait_for("the hold has expired", has_expired).await;
 }
 
-/// Raises the cluster version to the newest. Retries until the leader knows what every member
-/// supports.
-pub async fn finalize(cluster: &Cluster) {
-    retry(cluster, "cluster finalize --yes").await;
-}
-
 /// Starts a roll to `NEW_VERSION`, and returns its ID when one node is updated and the next is
 /// draining.
 pub async fn start_roll(cluster: &Cluster) -> String {
-    // The approver's token exists only after `add_format_2_features`.
-    let is_signed = cluster.path("approver.token").exists();
-    let release = if is_signed {
-        NEW_VERSION.to_owned()
-    } else {
-        publish(cluster, NEW_VERSION)
-    };
-    let plan = create_plan(cluster, &format!("{release} --drain-grace 2s")).await;
-    if is_signed {
-        let approver = with_token("approver");
-        let approve = format!("plan approve {plan} --key approver.key --yes {approver}");
-        cluster.run("db1", &approve).await;
-    }
+    let plan = create_plan(cluster, &format!("{NEW_VERSION} --drain-grace 2s")).await;
+    let approver = with_token("approver");
+    let approve = format!("plan approve {plan} --key approver.key --yes {approver}");
+    cluster.run("db1", &approve).await;
     execute(cluster, &plan).await;
     let is_half_done = |plan: &Value| has_node(plan, "Updated") && has_node(plan, "Draining");
     cluster.wait_for_plan(&plan, is_half_done).await;
@@ -317,23 +293,4 @@ pub async fn start_roll(cluster: &Cluster) -> String {
 pub fn has_node(plan: &Value, state: &str) -> bool {
     let nodes = plan["nodes"].to_string();
     nodes.contains(&format!("\"{state}\""))
-}
-
-/// Waits until the plan has `status`. A restart of all daemons can count as a loss of quorum and
-/// pause the plan. In that case it is resumed, as an operator would.
-pub async fn finish(cluster: &Cluster, id: &str, status: &str) {
-    loop {
-        let is_running =
-            |plan: &Value| plan["status"] == "InProgress" || plan["status"] == "RollingBack";
-        let plan = cluster.wait_for_plan(id, |plan| !is_running(plan)).await;
-        if plan["status"] == status {
-            return;
-        }
-        let lost_quorum =
-            plan["status"] == "Paused" && plan["detail"].to_string().contains("quorum");
-        assert!(lost_quorum, "{plan:#}");
-        cluster
-            .run("db1", &format!("plan resume {id} --forward --yes"))
-            .await;
-    }
 }

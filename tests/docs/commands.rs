@@ -2,13 +2,12 @@
 //! source is accepted by the CLI's parser.
 //!
 //! A command that starts with the program's name must be complete. A mention without it, such as
-//! `plan resume`, may leave out required arguments, but the ones that it has must be valid. Neither
-//! may use one of the `DUPLICATES`, which are older commands that the help hides.
+//! `plan resume`, may leave out required arguments, but the ones that it has must be valid.
 
 use std::path::PathBuf;
 
 use aegis_updates_cli::help;
-use aegis_updates_cli::help::{DUPLICATES, Detail};
+use aegis_updates_cli::help::Detail;
 use clap::Command;
 use clap::error::{ContextKind, ErrorKind};
 
@@ -17,8 +16,6 @@ use crate::{files, markdown_files, read, root};
 const PROGRAM: &str = "aegis-updates ";
 /// Stands for a `{placeholder}` of a format string.
 const PLACEHOLDER: &str = "HOLE";
-/// These pages list the hidden duplicates.
-const COMPATIBILITY_PAGES: [&str; 3] = ["cli.md", "stability.md", "older-builds.md"];
 /// Text that only looks like a command, or whose flag names are computed. Each entry is the end of
 /// the file's path, and the text.
 const NOT_COMMANDS: [(&str, &str); 8] = [
@@ -273,7 +270,6 @@ fn every_printed_command_parses() {
     let mut checker = Checker::new();
     let (mut count, mut problems) = (0, Vec::new());
     for (path, text) in sources() {
-        let may_name_duplicates = COMPATIBILITY_PAGES.iter().any(|page| path.ends_with(page));
         for (command, complete) in checker.find(&text) {
             if NOT_COMMANDS
                 .iter()
@@ -282,13 +278,7 @@ fn every_printed_command_parses() {
                 continue;
             }
             count += 1;
-            let is_duplicate =
-                |(old, _): &(&str, &str)| format!("{command} ").starts_with(&format!("{old} "));
-            let problem = if DUPLICATES.iter().any(is_duplicate) && !may_name_duplicates {
-                Err("a hidden duplicate".to_owned())
-            } else {
-                checker.check(&command, complete)
-            };
+            let problem = checker.check(&command, complete);
             problems.extend(
                 problem
                     .err()

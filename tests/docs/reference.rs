@@ -1,7 +1,7 @@
 //! Checks that the reference pages for the CLI, exit codes, error codes and metrics match the code.
 //! With `UPDATE_DOCS=1`, regenerates them.
 
-use aegis_updates_cli::help::{DUPLICATES, Detail, GROUPS};
+use aegis_updates_cli::help::{Detail, GROUPS};
 use aegis_updates_cli::{exit, help};
 use aegis_updates_server::testing::METRIC_SECTIONS;
 use aegis_updates_server::testing::error_catalog;
@@ -28,12 +28,6 @@ fn cli_page_is_current() {
     for name in names() {
         add_command(&mut page, name, root.find_subcommand(name).unwrap(), roll);
     }
-    page +=
-        "\n## Older commands\n\nThese commands keep working, but the help does not list them.\n\n";
-    let duplicates = DUPLICATES
-        .iter()
-        .map(|(old, new)| [format!("`{old}`"), format!("`{new}`")]);
-    page += &table(["Command", "Use instead"], duplicates);
     assert_current("docs/reference/cli.md", &page);
 }
 

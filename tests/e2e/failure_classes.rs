@@ -246,9 +246,9 @@ async fn prepare_failing_plan(
 
 /// Follows a plan until it ends or pauses, as a script does. Returns the exit code and the plan.
 async fn watch(cluster: &Cluster, plan: &str) -> (i32, Value) {
-    let arguments = ["plan", "watch", plan, "--timeout", "5m", "-o", "json"];
-    let output = run_cli(cluster, "n3", &arguments).await;
-    let mut document: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let output = run_cli(cluster, "n3", &["watch", plan, "--timeout", "5m"]).await;
+    let shown = run_cli(cluster, "n3", &["plan", "show", plan, "-o", "json"]).await;
+    let mut document: Value = serde_json::from_slice(&shown.stdout).unwrap();
     (output.status.code().unwrap(), document["plan"].take())
 }
 

@@ -130,7 +130,7 @@ async fn rebooted_host_waits_until_all_old_databases_stop() {
 
     // Once n1's database can stop, the plan completes.
     stage::signal(frozen_pid, Signal::CONT);
-    let watch_output = run_cli(&cluster, "n3", &["plan", "watch", "p-1"]).await;
+    let watch_output = run_cli(&cluster, "n3", &["watch", "p-1"]).await;
     assert!(watch_output.status.success(), "{watch_output:?}");
     stage::wait_all_healthy(&cluster, &observer).await;
 }

@@ -69,7 +69,7 @@ mod status_advice;
 mod timeouts;
 mod week;
 
-mod two_builds;
+mod upgrade;
 
 mod crash_matrix;
 mod crash_matrix_cells;

@@ -1,5 +1,5 @@
-//! Tests the commands that correct a plan: `plan edit` and `plan supersede`. Also tests
-//! `scope cutover` and `scope rollback`, which update and roll back a scope.
+//! Tests the commands that correct and compare plans, `plan edit` and `plan diff`, and the roll and
+//! rollback of a scope.
 //!
 //! Plans are numbered from `p-1`. Exit code 3 means that the request was rejected.
 
@@ -72,10 +72,9 @@ async fn plan_edit_switches_hung_download_to_mirror() {
     );
 }
 
-/// The `scope` subcommands find the scope's plan, and affect no node outside the scope.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a slow scenario: cargo xtask test --real"]
-async fn scope_cutover_and_rollback_by_name() {
+async fn scope_is_rolled_and_rolled_back() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     stage::wait_all_healthy(&cluster, &observer).await;
@@ -87,17 +86,15 @@ async fn scope_cutover_and_rollback_by_name() {
         assert_eq!(response["versions"], serde_json::json!([version]));
     };
     run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
-    let cutover = ["--yes", "scope", "cutover", "search"];
-    run_cli_ok(&cluster, "n1", &[&cutover[..], &release_args].concat()).await;
+    let roll = ["--yes", "roll", "--scope", "search"];
+    run_cli_ok(&cluster, "n1", &[&roll[..], &release_args].concat()).await;
     assert_scope_version("1.1.0").await;
     let (_, text) = run_and_capture(&cluster, &["scope", "partitions", "search"]).await;
     assert_contains(&text, &["no outage of more than", "during p-1"]);
-    let rollback = ["--yes", "scope", "rollback", "search"];
-    run_cli_ok(&cluster, "n3", &rollback).await;
+    run_cli_ok(&cluster, "n3", &["--yes", "rollback", "p-1"]).await;
     assert_scope_version("1.0.0").await;
 
-    // Roll n1 and n2 by label. Rolling back the scope is then rejected, because that plan includes
-    // a node outside it.
+    // Roll n1 and n2 by label.
     for node in ["n1", "n2"] {
         run_cli_ok(&cluster, "n1", &["node", "label", node, "rack=a"]).await;
     }
@@ -108,38 +105,30 @@ async fn scope_cutover_and_rollback_by_name() {
         &[&roll_by_label[..], &release_args].concat(),
     )
     .await;
-    let (code, text) = run_and_capture(&cluster, &rollback).await;
-    assert!(code == 3 && text.contains("also includes n1\n"), "{text}");
     let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
     assert_eq!(text.lines().count(), 2, "{text}");
     assert_contains(&text, &["n2 → n1, n2"]);
 }
 
-/// The new plan keeps the single node and the short deadlines of the plan that it replaces.
 #[tokio::test(flavor = "multi_thread")]
-async fn superseding_plan_inherits_nodes_and_deadlines() {
+async fn pending_plans_are_reviewed_and_compared() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     stage::wait_all_healthy(&cluster, &observer).await;
     let (release, url) = cluster.publish_healthy("1.1.0", "server").await;
-    // Create a plan with a wrong digest.
+    // Create two plans that differ only in their digest.
     let wrong_digest = "ab".repeat(32);
     let create = ["plan", "create", "1.1.0", "--url", &url, "--nodes", "n2"];
-    let create = [&create[..], &["--sha256", &wrong_digest]].concat();
-    run_plan_ok(&cluster, "n1", &create).await;
-    run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
-    // `scope approve` finds the pending plan and asks for confirmation.
-    let (_, text) =
-        run_and_capture(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
+    for digest in [&wrong_digest, &release.sha256] {
+        run_plan_ok(
+            &cluster,
+            "n1",
+            &[&create[..], &["--sha256", digest]].concat(),
+        )
+        .await;
+    }
+    let (_, text) = run_and_capture(&cluster, &["plan", "approve", "p-1", "--key", "none"]).await;
     assert_contains(&text, &["p-1, created by ", "Approve this plan?"]);
-    // The replacement differs only in its digest.
-    let supersede = ["--yes", "plan", "supersede", "p-1", "1.1.0", "--url", &url];
-    let supersede = [&supersede[..], &["--sha256", &release.sha256]].concat();
-    run_cli_ok(&cluster, "n1", &supersede).await;
     let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-2", "-o", "name"]).await;
     assert_eq!(text, "sha256\n");
-    let first = cluster.get("/plans/p-1").await;
-    assert_eq!(first["plan"]["status"], "Cancelled");
-    // Unlike the HTTP route, the CLI accepts a plan that has ended, so the command can be repeated.
-    run_cli_ok(&cluster, "n1", &supersede).await;
 }

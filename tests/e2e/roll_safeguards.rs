@@ -166,7 +166,7 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     run_expecting(
         &cluster,
         13,
-        &format!("plan supersede p-1 {good} --irreversible --canary 2"),
+        &format!("roll {good} --instead --irreversible --canary 2"),
     )
     .await;
     run_cli_ok(&cluster, "n1", &["--yes", "plan", "cancel"]).await;

@@ -210,7 +210,7 @@ async fn roll_crashing_release(cluster: &Cluster) {
     wait_for_version(cluster, "1.2.0").await;
 }
 
-/// Restarts the daemons as a package upgrade does. `two_builds` covers a change of build.
+/// Restarts the daemons as a package upgrade does. `upgrade` covers a change of build.
 async fn daemons_restart_host_by_host(cluster: &mut Cluster) {
     let database_pids =
         |cluster: &Cluster| NAMES.map(|name| database_process(cluster, name).unwrap().0);

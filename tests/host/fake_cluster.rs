@@ -54,9 +54,6 @@ impl FakeCluster {
             others_unverified: false,
             drain_over: false,
             is_plan_irreversible: false,
-            cannot_record_loss: false,
-            can_report_own_fault: true,
-            handles_late_failures: true,
             statements: Default::default(),
             spread: Default::default(),
         };

@@ -1,5 +1,4 @@
-//! Describes the command-line interface for the backward-compatibility test, which compares it with
-//! the released one.
+//! Describes the command-line interface for comparison with that of the previous release.
 //!
 //! The resulting `Manifest` maps each command and argument, including hidden ones and aliases, to
 //! its properties, such as `switch` or `default=5s`.

@@ -1,6 +1,5 @@
-//! Describes the configuration format for the backward-compatibility test, by checking which of the
-//! recorded settings the binary accepts. The resulting `Manifest` maps each setting to its
-//! properties.
+//! Describes the configuration format by checking which of the recorded settings the binary accepts.
+//! The resulting `Manifest` maps each setting to its properties.
 //!
 //! Each key in `config.txt` is one or more TOML assignments, separated by `; `, that are added to a
 //! minimal file. The property `parses` means that the keys and values are known, and `valid` that

@@ -15,8 +15,7 @@ use crate::status_words;
 
 /// Read-only commands that print an API response. Their top-level fields identify the response
 /// type. The manifest `http.txt` covers its nested fields.
-const READ_COMMANDS: [&str; 16] = [
-    "cluster leader",
+const READ_COMMANDS: [&str; 15] = [
     "cluster members",
     "cluster show",
     "journal list",
@@ -116,7 +115,7 @@ impl Scenario {
         let id = plan_id(&self.record_json("plan create", &format!("plan create {release}"), 1));
         self.record_json("status", "status", 1);
         self.record_json("explain", "explain", 1);
-        self.record_json("plan explain", &format!("plan explain {id}"), 0);
+        self.record_json("explain PLAN", &format!("explain {id}"), 0);
         self.record_exit(
             "plan completed",
             &format!("plan execute {id} --watch --timeout 60s"),
@@ -171,7 +170,7 @@ impl Scenario {
         self.record_json("status", "status", 1);
         self.record_json("status --verbose", "status --verbose", 1);
         self.record_json("journal export", "journal export", 0);
-        for command in ["plan show", "plan watch", "watch"] {
+        for command in ["plan show", "watch"] {
             self.record_json(command, &format!("{command} {id}"), 0);
         }
         self.record_exit("unknown plan", "plan show p-99");

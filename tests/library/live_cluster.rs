@@ -13,9 +13,9 @@ use aegis_updates::health::{
 };
 use aegis_updates::maintenance::{
     ActivationCandidate, ActivationDecision, ActivationPolicy, ActivationReason, ActivationScope,
-    ActiveUpgrade, AuthorityId, CacheConfig, Epoch, Hash32, InFlightIncompatibilityAction,
-    MaintenanceService, MaintenanceServiceConfig, OTAConfig, OtaManager, OtaPolicyEvaluator,
-    SnapshotConfig,
+    AuthorityId, CacheConfig, Epoch, Hash32, InFlightIncompatibilityAction, MaintenanceService,
+    MaintenanceServiceConfig, OTAConfig, OtaManager, OtaPolicyEvaluator, SnapshotConfig,
+    UpgradeProgress,
 };
 use aegis_updates::orchestrator::{
     CONTROL_SOCKET_VARIABLE, ClusterNode, UpdateOrchestrator, UpdateStatus,
@@ -217,16 +217,13 @@ async fn evaluate(scope: &ActivationScope) -> Result<(), Box<dyn Error>> {
 /// Rolls two of the three nodes, and checks the reported progress and versions.
 async fn roll(literals: &Literals<'_>) -> Result<(), Box<dyn Error>> {
     let service = guide::create_maintenance_service()?;
-    let staged = [ActiveUpgrade {
-        version: literals.version.to_owned(),
-        ready_count: 2,
-        total_devices: 2,
-        threshold: 2,
-    }];
+    let is_staged = |it: &UpgradeProgress| {
+        it.version == literals.version && [it.ready_count, it.total_devices, it.threshold] == [2; 3]
+    };
     let wait_for_staging = async {
         wait_until(WAIT_TIMEOUT, "both nodes are staged", async || {
             let status = service.upgrade_status().await;
-            status.is_ok_and(|status| status.active_upgrades == staged)
+            status.is_ok_and(|status| matches!(&status.active_upgrades[..], [it] if is_staged(it)))
         })
         .await;
         Ok(())

@@ -173,16 +173,6 @@ fn loss_is_reported_again_until_the_daemon_has_recorded_it() {
 }
 
 #[test]
-fn possible_loss_fails_the_node_if_the_cluster_cannot_record_it() {
-    with_host(without_fence(), |host| {
-        let mut task = update_to("bad");
-        task.cannot_record_loss = true;
-        restart(host, &task);
-        assert!(matches!(verify(host), Err(Objection::Missing(_))));
-    });
-}
-
-#[test]
 fn restore_that_would_restore_nothing_is_refused() {
     for (model, is_uncountable) in [("key", false), ("vault", false), ("keys", true)] {
         with_host(DataConfig::default(), |host| {

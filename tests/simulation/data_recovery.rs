@@ -85,7 +85,6 @@ fn release_that_harms_data_at_its_start_is_rolled_back_without_an_operator() {
                 ..Conduct::default()
             };
             let config = WorldConfig {
-                checks_data: true,
                 data: Some(DataConfig {
                     conduct: [(release, conduct)].into(),
                     ..DataConfig::default()
@@ -121,7 +120,6 @@ fn release_that_harms_data_at_its_start_is_rolled_back_without_an_operator() {
 /// Forms a cluster of three that is about to roll one good release.
 fn good_roll(verification_ms: u64) -> World {
     let mut config = WorldConfig {
-        checks_data: true,
         data: Some(DataConfig {
             verification_ms,
             ..DataConfig::default()

@@ -1,7 +1,7 @@
 //! Simulation seeds on hosts where the fence gets in the way (R18). Every fence must end, unless it
 //! protects data and `status` says so.
 
-use aegis_updates_cli::commands::status::screen;
+use aegis_updates_cli::output::status::screen;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
@@ -86,7 +86,6 @@ fn before_roll(obstacle: Obstacle, on_failure: OnNodeFailure) -> World {
         ..DataConfig::default()
     };
     let mut config = WorldConfig {
-        checks_data: true,
         data: Some(data),
         ..fixed_config(3)
     };

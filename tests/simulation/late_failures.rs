@@ -120,7 +120,6 @@ fn draw(random: &mut Random) -> (WorldConfig, Case) {
         can_convert: random.percent(80),
         ..DataConfig::default()
     });
-    config.checks_data = true;
     // This dismisses the simulated operator.
     config.faults_end_ms = 0;
     config.restart_delay_ms = *random.pick(&[None, Some(300), Some(2_000)]).unwrap();

@@ -20,7 +20,6 @@
 //! - `explorer` searches the states of a smaller model.
 //! - `fabricated` tests the invariant checks themselves.
 //! - `operator_recovery` follows the product's suggestions after each run.
-//! - `stored_text` checks that the state machine stays compatible with older releases.
 
 mod data_procedure;
 mod data_recovery;
@@ -35,7 +34,6 @@ mod quorum_recovery;
 mod restrictions;
 mod scenarios;
 mod settings_recovery;
-mod stored_text;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -67,7 +65,6 @@ struct SeedResult {
 fn simulate(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
     let mut config = WorldConfig::generate(&mut random.split());
-    config.checks_data = seed.is_multiple_of(2);
     // A database that replicates refuses a copy of its data directory.
     config.replicates = seed.is_multiple_of(3) && config.releases.iter().all(|it| !it.back_up_data);
     config.balancer_acknowledges = seed.is_multiple_of(5);

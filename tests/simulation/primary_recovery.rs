@@ -22,7 +22,6 @@ const REJOIN_MS: u64 = 20_000;
 fn config(hosts: usize) -> WorldConfig {
     let mut config = WorldConfig {
         replicates: true,
-        checks_data: true,
         ..fixed_config(hosts)
     };
     config.strategy.deadlines.rejoin = Millis(REJOIN_MS);

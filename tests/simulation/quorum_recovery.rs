@@ -19,7 +19,6 @@ fn config(hosts: usize, quorum: QuorumConfig) -> WorldConfig {
     let mut config = WorldConfig {
         quorum: Some(quorum),
         replicates: true,
-        checks_data: true,
         ..fixed_config(hosts)
     };
     config.strategy.on_quorum_loss = OnQuorumLoss::RollbackAll;

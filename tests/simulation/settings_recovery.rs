@@ -40,7 +40,6 @@ pub fn simulate(seed: u64, keep_trace: bool) -> World {
 /// Forms a cluster of three that is about to roll one release together with an edit.
 fn before_roll(edit: EditKind, behaviour: Behaviour) -> World {
     let mut config = WorldConfig {
-        checks_data: true,
         data: Some(DataConfig::default()),
         ..fixed_config(3)
     };

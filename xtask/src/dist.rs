@@ -270,6 +270,11 @@ impl Package<'_> {
         for file in ["README.md", "LICENSE", "deploy/debian/copyright"] {
             self.install_file(&self.workspace.join(file), &documentation, 0o644)?;
         }
+        // The source of 0.7.0 has no changelog.
+        let release_notes = self.workspace.join("CHANGELOG.md");
+        if release_notes.exists() {
+            self.install_file(&release_notes, &documentation, 0o644)?;
+        }
         run(Command::new("cp")
             .arg("-r")
             .arg(self.workspace.join("docs"))
@@ -286,7 +291,7 @@ impl Package<'_> {
         run(Command::new(program).arg("man-pages").arg(&man))?;
         let (version, date) = (self.version, shell(share, "date -R")?);
         let changelog = format!(
-            "aegis-updates ({version}) unstable; urgency=medium\n\n  * See the upgrade guide in the docs directory.\n\n -- {MAINTAINER}  {date}\n"
+            "aegis-updates ({version}) unstable; urgency=medium\n\n  * See CHANGELOG.md.\n\n -- {MAINTAINER}  {date}\n"
         );
         fs::write(documentation.join("changelog"), changelog)
             .map_err(error_at(documentation.display()))?;

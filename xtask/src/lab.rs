@@ -6,7 +6,7 @@
 //! or the real `aegis-server` with `--aegis`. `--data` runs a data integrity test instead.
 //!
 //! `cargo xtask lab setups` runs the tests of wrappers, links and other host setups on one host.
-//! `cargo xtask lab upgrade` upgrades a host that a released package set up and rolled.
+//! `cargo xtask lab upgrade` upgrades hosts that the previous release's package set up and rolled.
 //! `cargo xtask lab balancers` tests that clients behind the waiting examples keep their data.
 //! `cargo xtask lab ansible` tests the Ansible role.
 
@@ -16,18 +16,10 @@ use std::process::Command;
 
 use crate::aegis_server::{NEW, OLD, ensure_server};
 use crate::lab_setup::{lab_env, package_to_test};
-use crate::released::released_package;
+use crate::released::{self, PREVIOUS};
 use crate::setup::BuildEnv;
 use crate::shell::{Failure, error_at, run};
 use crate::{packages, selection};
-
-/// The commit and version of the release that moves nodes, but never replaces their shared binary.
-pub const UPGRADED_RELEASE: (&str, &str) = ("5f6b0fe0", "0.3.0");
-/// The commit and version of the last release that exports no secrets at shutdown.
-pub const RELEASE_WITHOUT_EXPORT: (&str, &str) = ("72ad7d90", "0.4.0");
-
-/// The commit and version of the last release that overwrites PM2's `kill_timeout`.
-const PREVIOUS_RELEASE: (&str, &str) = ("033b9599", "0.5.0");
 
 /// Debian installs ufw disabled. The tests enable it only on the lab's hosts.
 const UFW: packages::Tool = ("ufw", "ufw");
@@ -45,17 +37,13 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
         [manager @ ("systemd" | "pm2"), "--data"] => {
             packages::install_missing(&[UFW])?;
-            return run_tests(&format!("lab {manager} --data"), &[]);
+            return run_tests(&format!("lab {manager} --data"));
         }
         ["setups"] => {
             packages::install_missing(&[UFW, PYTHON_REQUESTS])?;
-            let releases = [
-                ("RELEASED_PACKAGE", RELEASE_WITHOUT_EXPORT),
-                ("PREVIOUS_PACKAGE", PREVIOUS_RELEASE),
-            ];
-            return run_tests("lab setups", &releases);
+            return run_tests("lab setups");
         }
-        ["upgrade"] => return run_tests("lab upgrade", &[("RELEASED_PACKAGE", UPGRADED_RELEASE)]),
+        ["upgrade"] => return test_package_upgrade(),
         ["balancers"] => return test_waiting_balancers(),
         ["ansible"] => return test_ansible_role(),
         _ => {
@@ -75,22 +63,31 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     } else {
         mint_releases(&build_env, manager)?
     };
-    let mut script = Command::new("bash");
+    let mut script = lab_script(&build_env, "kept.sh");
     build_env.set_env(&mut script);
-    script
-        .arg(build_env.workspace().join("tests/lab/kept.sh"))
-        .arg(manager)
-        .arg(package);
+    script.arg(manager).arg(package);
     for (version, path) in releases {
         script.arg(format!("{version}={}", path.display()));
     }
     run(&mut script)
 }
 
+fn test_package_upgrade() -> Result<(), Failure> {
+    let build_env = lab_env()?;
+    let previous = released::package(&build_env, PREVIOUS)?;
+    run(lab_script(&build_env, "upgrade.sh")
+        .arg(&previous)
+        .arg(package_to_test(&build_env)?)
+        .arg(ensure_server(&build_env, OLD)?)
+        .arg(ensure_server(&build_env, NEW)?))?;
+    run(selection::row("lab upgrade")?
+        .test_command(&build_env)?
+        .env("PREVIOUS_PACKAGE", previous))
+}
+
 fn test_waiting_balancers() -> Result<(), Failure> {
     let build_env = lab_env()?;
-    run(Command::new("bash")
-        .arg(build_env.workspace().join("tests/lab/waiting_balancers.sh"))
+    run(lab_script(&build_env, "waiting_balancers.sh")
         .arg(package_to_test(&build_env)?)
         .arg(ensure_server(&build_env, OLD)?)
         .arg(ensure_server(&build_env, NEW)?))
@@ -102,20 +99,26 @@ fn test_ansible_role() -> Result<(), Failure> {
         ("sshd", "openssh-server"),
     ])?;
     let build_env = lab_env()?;
-    run(Command::new("bash")
-        .arg(build_env.workspace().join("tests/lab/ansible.sh"))
-        .arg(package_to_test(&build_env)?)
-        .arg(build_reference_node(&build_env)?))
+    let package = package_to_test(&build_env)?;
+    run(lab_script(&build_env, "ansible.sh")
+        .arg(&package)
+        .arg(build_reference_node(&build_env)?))?;
+    run(lab_script(&build_env, "ansible_upgrade.sh")
+        .args([released::package(&build_env, PREVIOUS)?, package])
+        .arg(ensure_server(&build_env, OLD)?))
 }
 
-/// Runs a command's end-to-end tests, which install the package and may upgrade from `releases`. Each
-/// variable names a release's package. The tests share the lab's addresses, so they run one at a time.
-fn run_tests(command: &str, releases: &[(&str, (&str, &str))]) -> Result<(), Failure> {
-    let build_env = lab_env()?;
-    let mut tests = selection::row(command)?.test_command(&build_env)?;
-    for (variable, release) in releases {
-        tests.env(variable, released_package(&build_env, *release)?);
-    }
+/// Returns the command that runs a script in `tests/lab`.
+fn lab_script(build_env: &BuildEnv, name: &str) -> Command {
+    let mut bash = Command::new("bash");
+    bash.arg(build_env.workspace().join("tests/lab").join(name));
+    bash
+}
+
+/// Runs a command's end-to-end tests, which install the package. The tests share the lab's
+/// addresses, so they run one at a time.
+fn run_tests(command: &str) -> Result<(), Failure> {
+    let mut tests = selection::row(command)?.test_command(&lab_env()?)?;
     let slow_tests = selection::row("suites shared-file-cuts")?.pattern;
     run(tests.args(["--skip", slow_tests.trim_matches('*')]))
 }

@@ -73,14 +73,15 @@ Test:
   lab setups | upgrade | balancers | ansible | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
            with killed daemons, a power cut and a bad release. `setups` tests wrappers, links and
-           other host setups instead, `balancers` the waiting examples for HAProxy and nginx, and
-           `ansible` the Ansible role. Needs root
+           other host setups instead, `upgrade` an upgrade from the previous release's package,
+           `balancers` the waiting examples for HAProxy and nginx, and `ansible` the Ansible role.
+           Needs root
 
 Compatibility:
   fixture COMMIT [--host]
            Build a released commit and record its stored data, or the files of a host that it has
            rolled, as a test fixture
-  upgrade  Build the released commits, and upgrade running clusters of them to this build
+  upgrade  Build the previous release, and upgrade running clusters of it to this build
 
 Benchmarks:
   measure NAME

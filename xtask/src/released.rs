@@ -1,6 +1,6 @@
-//! Compatibility commands that build an earlier release of aegis-updates from git. `cargo xtask
-//! fixture` records that release's on-disk data as a test fixture, and `cargo xtask upgrade`
-//! upgrades running clusters of earlier releases to this build.
+//! Compatibility commands that build a release of aegis-updates from git. `cargo xtask fixture`
+//! records a release's on-disk data as a test fixture, and `cargo xtask upgrade` upgrades running
+//! clusters of the previous release to this build.
 
 use std::fs;
 use std::path::PathBuf;
@@ -13,32 +13,8 @@ use crate::selection::{self, Selection};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, capture_stdout, error_at, run};
 
-/// The commit of the release that wrote version 1 of the on-disk format.
-const FORMAT_1: &str = "35a038b9";
-/// The commit of the release that supports only cluster version 1. Its daemons must work in one
-/// cluster with this build's.
-const VERSION_1: &str = "4e5226d1";
-/// The commits of the releases that added cluster versions 2 to 6. This build must also be able to
-/// roll back what their daemons rolled.
-const VERSION_2: &str = "d02c4980";
-const VERSION_3: &str = "9b674a50";
-const VERSION_4: &str = "5f6b0fe0";
-const VERSION_5: &str = "72ad7d90";
-const VERSION_6: &str = "033b9599";
-/// The commit of the release 0.6.0, which added no cluster version.
-const RELEASE_0_6: &str = "c7cd51a9";
-
-/// Each released commit, with the top-level modules of the `upgrade` tests that start from it.
-pub const UPGRADES: [(&str, &[&str]); 8] = [
-    (RELEASE_0_6, &["real_aegis", "two_builds"]),
-    (VERSION_6, &["real_aegis", "two_builds"]),
-    (VERSION_5, &["real_aegis", "two_builds"]),
-    (VERSION_4, &["real_aegis", "two_builds"]),
-    (VERSION_3, &["real_aegis", "two_builds"]),
-    (VERSION_2, &["real_aegis", "two_builds"]),
-    (VERSION_1, &["two_builds"]),
-    (FORMAT_1, &["live_migration"]),
-];
+/// The commit of the previous release.
+pub const PREVIOUS: &str = "3a508208";
 
 /// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit. With `--host`,
 /// records `COMMIT-host.tar.zst` with its package instead.
@@ -69,36 +45,18 @@ pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
 
 fn record_host_files(build_env: &BuildEnv, commit: &str) -> Result<(), Failure> {
     let mut recorder = test_command(build_env, commit, selection::row("fixture --host")?)?;
-    let (_, program) = build(build_env, commit)?;
-    let output = capture_stdout(Command::new(program).arg("-V"))?;
-    let version = output.trim().trim_start_matches("aegis-updates ");
-    let package = released_package(build_env, (commit, version))?;
-    run(recorder.env("RELEASED_PACKAGE", package))
+    run(recorder.env("RELEASED_PACKAGE", package(build_env, commit)?))
 }
 
-/// Upgrades running clusters of every released build to this one.
+/// Upgrades running clusters of the previous release to this build.
 pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("usage: cargo xtask upgrade".to_owned()));
     }
     let build_env = setup::test_env()?;
-    let mut failed = Vec::new();
-    for row in selection::rows("upgrade") {
-        let module = row.pattern.split("::").next().unwrap_or_default();
-        let builds = Vec::from_iter(UPGRADES.iter().filter(|(_, it)| it.contains(&module)));
-        if builds.is_empty() {
-            failed.push(format!("UPGRADES has no build for {module}"));
-        }
-        for (commit, _) in builds {
-            if let Err(failure) = run(&mut test_command(&build_env, commit, row)?) {
-                failed.push(format!("upgrade from {commit}: {failure}"));
-            }
-        }
-    }
-    if failed.is_empty() {
-        return Ok(());
-    }
-    Err(Failure(failed.join("\n")))
+    let mut tests = test_command(&build_env, PREVIOUS, selection::row("upgrade")?)?;
+    let lab_tests = selection::row("lab upgrade")?.pattern;
+    run(tests.args(["--skip", lab_tests.trim_matches('*')]))
 }
 
 /// Builds `commit`, and returns the command that runs the row's tests with that build.
@@ -146,20 +104,13 @@ pub fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Fa
     }
     let source = unpack(build_env, &commit)?;
     let target = build_env.target_directory().join("released");
-    // Fixtures need fail points and frequent Raft snapshots. The format 1 release has a different
-    // name for that feature.
-    let feature = match commit.as_str() {
-        FORMAT_1 => "aegis-updates/sabotage",
-        _ => "aegis-updates/testing",
-    };
     run(build_env
         .quick_cargo()
         .current_dir(&source)
-        // The earlier commits have no build script that finds the cached library.
-        .env("ROCKSDB_LIB_DIR", build_env.rocksdb.directory())
         .env("CARGO_TARGET_DIR", &target)
         .args(["build", "--locked", "--workspace", "--bin", "aegis-updates"])
-        .args(["--features", feature]))?;
+        // Fixtures need fail points and frequent Raft snapshots.
+        .args(["--features", "aegis-updates/testing"]))?;
     // The cache may be on another file system, and must never hold a partial binary under its name.
     let partial = program.with_extension(std::process::id().to_string());
     run(Command::new("install")
@@ -169,8 +120,10 @@ pub fn build(build_env: &BuildEnv, commit: &str) -> Result<(String, PathBuf), Fa
     Ok((commit, program))
 }
 
-pub fn released_package(build_env: &BuildEnv, release: (&str, &str)) -> Result<PathBuf, Failure> {
-    let (commit, version) = release;
+/// Builds a commit's Debian package, and returns its path.
+pub fn package(build_env: &BuildEnv, commit: &str) -> Result<PathBuf, Failure> {
     let (commit, program) = build(build_env, commit)?;
+    let output = capture_stdout(Command::new(&program).arg("-V"))?;
+    let version = output.trim().trim_start_matches("aegis-updates ");
     dist::package_of(&unpack(build_env, &commit)?, &program, version)
 }

@@ -1,6 +1,5 @@
-//! Request and response types for cluster status, settings, membership, CA rotation, the cluster
-//! version, and holds. A hold blocks rolls (rolling updates) for a limited time. The cluster
-//! version is the protocol version that all daemons use, and `Finalize` raises it permanently.
+//! Request and response types for cluster status, settings, membership, CA rotation and holds. A
+//! hold blocks rolls (rolling updates) for a limited time.
 //!
 //! Field names are part of the wire format. These need explanation:
 //!
@@ -18,13 +17,12 @@ use aegis_updates_model::base::address::redact_urls;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_model::base::version;
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_model::fleet::node::Node;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::nodes::Hosts;
-use crate::member::{Identity, RaftStatus, StateRead};
+use crate::member::{Identity, OtherVersion, RaftStatus, StateRead};
 use crate::schema::Lifetime;
 
 /// The cluster's leader, voters and quorum status.
@@ -46,9 +44,6 @@ pub struct Cluster {
     pub replacing_ca: Option<String>,
     pub asked: RespondingMember,
     pub live_plans: Vec<PlanId>,
-    /// The first entry of `live_plans`.
-    #[schema(deprecated)]
-    pub live_plan: Option<PlanId>,
     pub run_ms: u64,
     pub journal: JournalHead,
     /// The digest of the replicated state. Null unless the request has `?digest=true`.
@@ -68,8 +63,6 @@ pub struct RespondingMember {
     pub quorum_ack_age_ms: Option<u64>,
     // Whether the API listens on a non-loopback address without TLS.
     pub insecure_plaintext: bool,
-    // The cluster versions that this daemon supports.
-    pub supports: Supported,
 }
 
 /// A digest of the replicated state. Members at the same log index have the same digest.
@@ -97,8 +90,8 @@ pub struct Member {
     pub zone: Option<String>,
     pub role: MemberRole,
     pub leads: bool,
-    /// The cluster versions that the member supports. Null if its daemon has not reported them.
-    pub supports: Option<Supported>,
+    /// Set while the member's daemon responds with another cluster version, during an upgrade.
+    pub other_version: Option<OtherVersion>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -141,7 +134,7 @@ pub struct SettingsRequest {
     /// The number of identity epochs between automatic state snapshots. 0 disables them.
     pub snapshot_every: Option<u64>,
     /// The number of voters that must approve a state snapshot, from a majority to all of them.
-    /// 0 restores the default, a majority. Needs cluster version 3.
+    /// 0 restores the default, a majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_approvals: Option<usize>,
 }
@@ -169,24 +162,10 @@ pub struct MemberAddressRequest {
     pub peer: String,
 }
 
-#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
-#[serde(deny_unknown_fields)]
-pub struct Finalize {
-    /// The target cluster version. Defaults to the newest version that any member supports.
-    pub version: Option<version::Cluster>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct Finalized {
-    pub changed: bool,
-    pub version: version::Cluster,
-}
-
 impl Cluster {
     /// Builds the response. `replacing_ca` and `state` are left for the caller to fill in.
     pub fn new(state_read: &StateRead, raft_status: RaftStatus, identity: Identity) -> Self {
         let state = &state_read.state;
-        let live_plans = state.active_plan_ids();
         let cluster_info = state.head.cluster.as_ref();
         let leader = raft_status
             .leader
@@ -213,10 +192,8 @@ impl Cluster {
                 applied: raft_status.applied,
                 quorum_ack_age_ms: raft_status.quorum_ack_age_ms,
                 insecure_plaintext: identity.insecure_plaintext,
-                supports: Supported::THIS_BUILD,
             },
-            live_plan: live_plans.first().copied(),
-            live_plans,
+            live_plans: state.active_plan_ids(),
             run_ms: state.run_ms(),
             journal: state.head.journal.clone(),
             state: None,
@@ -250,7 +227,7 @@ impl Member {
                 MemberRole::Learner
             },
             leads: leader == Some(node.member),
-            supports: hosts.get(&node.name).and_then(|host| host.supports),
+            other_version: hosts.get(&node.name).and_then(|host| host.other_version),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Derives a new plan request from an existing plan, for both the CLI and the HTTP API.
+//! Derives a new plan request from an existing plan.
 //!
 //! To continue a plan is to repeat an update that has ended, so that it reaches the remaining
 //! nodes. To supersede a plan is to cancel it and install another release on its nodes.

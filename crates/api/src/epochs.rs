@@ -22,7 +22,6 @@ pub struct Epochs {
     /// The number of administrator replacements that the approvers have authorized.
     pub replaced: u64,
     /// The authorized replacements that are waiting for their identity epoch.
-    #[serde(default)]
     pub replacements: Vec<Replacement>,
     pub stale_ms: Option<u64>,
 }

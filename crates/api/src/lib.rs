@@ -37,6 +37,7 @@ pub mod releases;
 pub mod schema;
 pub mod scopes;
 pub mod snapshots;
+pub mod split;
 pub mod summary;
 pub mod timestamp;
 pub mod tokens;

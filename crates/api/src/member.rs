@@ -10,11 +10,9 @@ use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
-use aegis_updates_model::base::version;
 use aegis_updates_model::fleet::view::{Host, Liveness, Sample};
 use aegis_updates_model::forecast::Forecast;
 use aegis_updates_model::plans::gates::BlockedGate;
-use aegis_updates_model::released_text;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -65,15 +63,14 @@ pub struct Preview {
     /// Warnings for the operator to read before starting the plan.
     pub cautions: Vec<String>,
     /// The path of the binary inside the release's archive.
-    #[serde(default)]
     pub binary_path: Option<String>,
     /// The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
     /// The rejection that creating or executing the plan would return now.
     pub refused: Option<Refusal>,
     /// A digest of the state that the preview is based on. A request to execute the plan can
-    /// include it, and then fails if that state has changed. `None` if the leader runs an older
-    /// release.
+    /// include it, and then fails if that state has changed. `None` until every selected node has
+    /// reported what it runs.
     pub basis: Option<Digest>,
 }
 
@@ -98,24 +95,12 @@ pub struct PreviewNode {
     /// unreachable.
     pub artifact_error: Option<String>,
     /// Whether `artifact_error` is from the request to the release's origin. Null if there is no
-    /// error, or the leader runs an older version.
-    #[serde(default)]
+    /// error.
     pub origin_failed: Option<bool>,
     /// What happens to writes if the node is the database's primary. It is also among the `cautions`.
-    #[serde(default)]
     pub handover_warning: Option<String>,
     // The known reasons for which the host would refuse the plan after it has started.
-    #[serde(default)]
     pub forecast: Forecast,
-}
-
-impl PreviewNode {
-    /// Returns whether the host failed to get the release from its origin.
-    pub fn has_origin_error(&self) -> bool {
-        let error = self.artifact_error.as_deref();
-        self.origin_failed
-            .unwrap_or_else(|| error.is_some_and(released_text::is_origin_error))
-    }
 }
 
 /// A host's reachability and health, as seen by the leader or reported by the host itself.
@@ -123,24 +108,34 @@ impl PreviewNode {
 pub struct HostView {
     pub reachable: bool,
     /// Whether the daemon responds to the leader, even if it has sent no recent sample.
-    #[serde(default)]
     pub is_connected: bool,
     /// The age of the latest health sample, or `None` if there is none.
     pub age_ms: Option<u64>,
     pub sample: Option<Sample>,
     /// How long the database has been continuously unhealthy.
-    #[serde(default)]
     pub unhealthy_for_ms: Option<u64>,
     /// Time since the leader last received a sample from the host.
-    #[serde(default)]
     pub silent_for_ms: Option<u64>,
     /// Whether the database passed the leader's own probe, which runs while the host is
     /// unreachable.
     pub probed: Option<bool>,
-    /// The cluster versions that the daemon supports. `None` if it is unreachable or does not
-    /// report them.
-    #[serde(default)]
-    pub supports: Option<version::Supported>,
+    /// Set if the daemon responds with another cluster version, and so sends no samples.
+    pub other_version: Option<OtherVersion>,
+}
+
+/// How a daemon's cluster version differs from that of the member that served the request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum OtherVersion {
+    Older,
+    Newer,
+}
+
+impl HostView {
+    /// Returns whether the daemon is known to be running, on any cluster version.
+    pub(crate) const fn responds(&self) -> bool {
+        self.reachable || self.other_version.is_some()
+    }
 }
 
 impl From<Host> for HostView {
@@ -158,7 +153,7 @@ impl From<Host> for HostView {
             unhealthy_for_ms: host.unhealthy_for.map(|age| age.0),
             silent_for_ms: Some(host.unreachable_for.0),
             probed: host.probe_result,
-            supports: None,
+            other_version: None,
         }
     }
 }

@@ -77,7 +77,6 @@ pub struct Node {
     pub member: MemberId,
     pub zone: Option<String>,
     /// The node's labels, including `zone`.
-    #[serde(default)]
     pub labels: Vec<Label>,
     pub address: String,
     pub api: String,
@@ -103,16 +102,12 @@ pub struct Node {
     /// Whether the node is observe-only. Plans cannot act on an adopted node until it is armed.
     pub watched: bool,
     /// The reason that an operator gave for marking the host down. Null if it is not marked.
-    #[serde(default)]
     pub marked_down: Option<String>,
     /// The losses of data that no operator has accepted or acknowledged.
-    #[serde(default)]
     pub losses: Vec<LostData>,
     /// Human-readable details reported by the host.
     pub remarks: Remarks,
-    #[serde(default)]
     pub unwell_parts: Option<MessageParts>,
-    #[serde(default)]
     pub trouble_parts: Option<MessageParts>,
 }
 

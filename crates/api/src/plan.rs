@@ -38,7 +38,6 @@ use aegis_updates_model::plans::progress::{Progress, Step};
 use aegis_updates_model::plans::spec::{Binary, Kind, Release};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::{plan, progress, version};
-use aegis_updates_model::released_text;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -80,14 +79,12 @@ pub struct Plan {
     pub quorum_lost: bool,
     pub cancelling: bool,
     /// Whether each node's data directory is copied before the new release starts.
-    #[serde(default)]
     pub back_up_data: bool,
     /// The losses that the plan accepts. Null if it accepts none and has not started, or runs without data checks.
     pub data_policy: Option<DataPolicy>,
     /// The losses that an operator accepted when rolling the plan back while it was active.
     pub rollback_data_policy: Option<DataPolicy>,
     /// The waits that the operator set to their default value. No host skips them.
-    #[serde(default)]
     pub kept_waits: Vec<BalancerWait>,
     /// Whether the plan has passed its point of no return. Null if the plan is reversible.
     pub point_of_no_return: Option<NoReturn>,
@@ -102,7 +99,6 @@ pub struct Plan {
     /// For a drain, the time until the node automatically returns to rotation.
     pub returns_in_ms: Option<u64>,
     pub detail: Option<String>,
-    #[serde(default)]
     pub detail_parts: Option<MessageParts>,
     // How long nodes were out of rotation, and how many at once.
     pub cost: Cost,
@@ -124,7 +120,6 @@ pub struct PlanNode {
     // The failure class, if the node failed, needs an operator or was rolled back for a failure.
     pub class: Option<Class>,
     pub detail: Option<String>,
-    #[serde(default)]
     pub detail_parts: Option<MessageParts>,
     pub in_hand: bool,
     pub version: Option<String>,
@@ -133,16 +128,12 @@ pub struct PlanNode {
     pub target: Option<Binary>,
     pub rollback_target: Option<Binary>,
     /// What the data checks found, and how clients' statements fared in the soak.
-    #[serde(default)]
     pub data_notes: Vec<String>,
     /// The same findings, each with its kind and figures.
-    #[serde(default)]
     pub findings: Vec<NodeFinding>,
-    // What `data_notes` or `detail` imply. Null below cluster version 5.
-    #[serde(default)]
+    // What `data_notes` or `detail` imply.
     pub outlook: Option<Outlook>,
-    /// The crashes that the host has seen during the plan. Always 0 below cluster version 7.
-    #[serde(default)]
+    /// The crashes that the host has seen during the plan.
     pub crashes: u32,
 }
 
@@ -321,20 +312,6 @@ impl Plan {
 }
 
 impl PlanNode {
-    /// Returns the findings, also from an older daemon that sends only their text.
-    pub fn effective_findings(&self) -> Vec<NodeFinding> {
-        match self.findings.is_empty() {
-            true => NodeFinding::join(&self.data_notes, &[]),
-            false => self.findings.clone(),
-        }
-    }
-
-    /// Returns the outlook at any cluster version.
-    pub fn effective_outlook(&self) -> Option<Outlook> {
-        self.outlook
-            .or_else(|| released_text::outlook(self.detail.as_deref(), &self.data_notes))
-    }
-
     fn from_progress(
         name: &NodeName,
         progress: &Progress,

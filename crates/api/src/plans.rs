@@ -7,7 +7,6 @@
 //! updated. `run_ms` is the replicated clock that advances only while the cluster has a quorum.
 
 use std::collections::BTreeMap;
-use std::ops::Deref;
 
 use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_model::base::address::redact_url;
@@ -30,7 +29,7 @@ use super::plan::{Direction, Plan, PlanNode, PlanStatus};
 use super::problem::Problem;
 use crate::member;
 use crate::member::PreviewNode;
-use crate::schema::{Lifetime, Url, Version, WrittenPlan};
+use crate::schema::{Lifetime, Url, Version};
 
 /// A request to create a plan. Field names are compatible with Aegis's built-in updater.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
@@ -85,7 +84,7 @@ pub struct CreatePlan {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearse_only: bool,
     /// Pause before the first node if the rehearsal finds that requests would fail or that a rollback
-    /// would lose data. Requires cluster version 3.
+    /// would lose data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub review: bool,
     /// Restore the models in `accept_loss` from this data-directory copy. Requires a restart of
@@ -172,7 +171,7 @@ pub struct RollBack {
     /// Data models in which a loss does not stop the plan, such as `vault`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub accept_loss: Vec<String>,
-    /// The nodes to which `accept_loss` applies. Defaults to all. Requires cluster version 7.
+    /// The nodes to which `accept_loss` applies. Defaults to all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<Vec<NodeName>>)]
     pub accept_loss_on: Option<Vec<String>>,
@@ -196,16 +195,23 @@ pub struct PlanResponse {
 /// its `id`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PlanWriteResponse {
-    #[schema(value_type = WrittenPlan)]
     pub plan: PlanRef,
 }
 
 /// The plan that a write affected: the full plan, or only its ID if it could not be read back.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(untagged)]
 pub enum PlanRef {
     Whole(Box<Plan>),
-    Named { id: PlanId },
+    Named(PlanIdOnly),
+}
+
+/// A plan that was written but could not be read back. Read it with `GET /plans/{id}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+// Otherwise a full plan would match both alternatives of `PlanRef`, which `oneOf` forbids.
+#[serde(deny_unknown_fields)]
+pub struct PlanIdOnly {
+    pub id: PlanId,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -229,45 +235,8 @@ pub struct Explanation {
     pub detail: Option<String>,
     /// What an active plan is waiting for, and anything else in the cluster that needs an operator.
     /// Empty if there is nothing to wait for.
-    pub waits: Vec<ExplainedWait>,
+    pub waits: Vec<Wait>,
     pub stale_ms: Option<u64>,
-}
-
-/// A wait, with the deprecated fields that older clients read.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-pub struct ExplainedWait {
-    #[serde(flatten)]
-    pub wait: Wait,
-    /// When the wait started, on the cluster's `run_ms` clock. Use `for_ms`.
-    #[schema(deprecated)]
-    pub since_ms: Option<u64>,
-    /// When `next` happens, on the cluster's `run_ms` clock. Use `left_ms`.
-    #[schema(deprecated)]
-    pub until_ms: Option<u64>,
-    /// The first three commands of `help`.
-    #[serde(default)]
-    #[schema(deprecated, required = true)]
-    pub commands: Vec<String>,
-}
-
-impl ExplainedWait {
-    pub fn new(wait: Wait, run_ms: u64) -> Self {
-        let commands = wait.help.iter().take(3).map(|help| help.command.clone());
-        Self {
-            since_ms: wait.for_ms.map(|for_ms| run_ms.saturating_sub(for_ms)),
-            until_ms: wait.left_ms.map(|left_ms| run_ms.saturating_add(left_ms)),
-            commands: commands.collect(),
-            wait,
-        }
-    }
-}
-
-impl Deref for ExplainedWait {
-    type Target = Wait;
-
-    fn deref(&self) -> &Wait {
-        &self.wait
-    }
 }
 
 /// What would happen if the plan were executed now.
@@ -287,26 +256,17 @@ pub struct Preview {
     pub sha256: Option<Digest>,
     pub archive_sha256: Option<Digest>,
     /// The release's full version, including build metadata.
-    #[serde(default)]
     pub version: Option<String>,
     /// The release's URL, without its query string.
-    #[serde(default)]
     pub binary_url: Option<String>,
     /// The path of the binary inside the archive, if it is known.
-    #[serde(default)]
     pub binary_path: Option<String>,
     /// Where the URL and digest came from, such as `an earlier upload`.
-    #[serde(default)]
     pub selected_by: Option<String>,
     /// Whether the release is that of an earlier plan or upload, so that its source was not read.
-    #[serde(default)]
     pub release_reused: Option<bool>,
     // The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
-    /// The same list as `blocked`.
-    #[serde(default)]
-    #[schema(deprecated, required = true)]
-    pub red: Vec<BlockedGate>,
     // Whether the plan could start now.
     pub ready: bool,
     /// A digest of the state that the preview is based on, for `POST /execute`. Null until every
@@ -345,7 +305,7 @@ impl PlanRef {
     pub fn id(&self) -> PlanId {
         match self {
             Self::Whole(plan) => plan.id,
-            Self::Named { id } => *id,
+            Self::Named(plan) => plan.id,
         }
     }
 }
@@ -372,7 +332,6 @@ impl Preview {
             sha256: release.map(|release| release.sha256),
             archive_sha256: release.and_then(|release| archive_digest(&release.url)),
             ready: preview.blocked.is_empty() && refused.is_none() && is_fetchable,
-            red: preview.blocked.clone(),
             blocked: preview.blocked,
             basis: preview.basis,
             refused,
@@ -387,7 +346,6 @@ pub struct DryRunResponse {
     // One outcome per scenario.
     pub played: Vec<DryRunOutcome>,
     /// A warning if a scope's rollback setting overrides the plan's strategy.
-    #[serde(default)]
     pub caution: Option<String>,
 }
 

@@ -28,9 +28,7 @@ pub struct ActivationPolicy {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct PolicyResponse {
-    #[serde(default)]
     pub discovery: DiscoveryPolicy,
-    #[serde(default)]
     pub sharing: SharingPolicy,
     pub activation: ActivationPolicy,
     /// The URL of the trusted repository, whose signature a release needs. Null if no repository is
@@ -42,11 +40,9 @@ pub struct PolicyResponse {
     /// The origins from which releases may be fetched.
     pub url_allow: Vec<String>,
     /// Why no release is rolled automatically, although a window is set.
-    #[serde(default)]
     pub obstacles: Vec<ActivationReason>,
     /// The release that is next in line for an automatic roll. Null without a window, with an
     /// obstacle, or if every node runs that release or a plan is rolling it.
-    #[serde(default)]
     pub next_release: Option<NextRelease>,
     pub stale_ms: Option<u64>,
 }

@@ -21,7 +21,6 @@ use aegis_updates_cluster::state_machine::{
 };
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::{ClusterView, Liveness};
 use aegis_updates_model::forecast::{DELEGATION, Forecast};
@@ -65,7 +64,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         .partition(|blocked| blocked.gate.is_opt_in());
     cautions.extend(opt_in_failures.into_iter().map(|blocked| blocked.detail));
     // While the window is open, those checks cover only the first node.
-    let too_short = plan.and_then(|plan| window::check_length(state, view, plan).err());
+    let too_short = plan.and_then(|plan| window::check_length(view, plan).err());
     cautions.extend(
         too_short
             .map(|it| it.detail)
@@ -108,9 +107,9 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
 }
 
 /// Shortens the estimated duration by the waits that the hosts expect to skip.
-pub fn deduct_skipped_waits(preview: &mut Preview, spec: &Spec, version: Cluster) {
+pub fn deduct_skipped_waits(preview: &mut Preview, spec: &Spec) {
     let strategy = spec.strategy.clone().normalized();
-    let mut waits = optional_under(&strategy, &spec.kept_waits, version);
+    let mut waits = optional_under(&strategy, &spec.kept_waits);
     // This one is a timeout, which the estimate does not include.
     waits.remove(&BalancerWait::Drain);
     let deadlines = &strategy.deadlines;

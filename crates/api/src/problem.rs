@@ -7,9 +7,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use utoipa::ToSchema;
 
-/// Fields of `details` that are also sent under a deprecated name, as `(name, deprecated name)`.
-pub const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
-
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct Problem {
     /// Always false.
@@ -34,11 +31,6 @@ impl From<Refusal> for Problem {
             && let Some((_, fields)) = tagged.into_iter().next()
         {
             details = fields;
-        }
-        for (name, alias) in DETAIL_ALIASES {
-            if let Some(value) = details.get(name).cloned() {
-                details[alias] = value;
-            }
         }
         Self {
             success: false,

@@ -47,10 +47,8 @@ pub struct Releases {
     /// Why the repository was unreachable. Null if this response reflects its current contents.
     pub unreachable: Option<String>,
     /// Why entries of the repository do not count as releases.
-    #[serde(default)]
     pub ignored: Vec<String>,
     /// The releases uploaded to a member for a later roll, newest first.
-    #[serde(default)]
     pub uploads: Vec<Upload>,
 }
 

@@ -3,28 +3,7 @@
 //! The server receives the string fields as plain strings and parses them itself, so that each kind
 //! of malformed value gets its own error code.
 
-use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::base::text::described_as_text;
-use serde::Serialize;
-use utoipa::ToSchema;
-
-use crate::plan::Plan;
-
-/// The plan that a write affected: the full plan, or only its ID if it could not be read back.
-#[derive(Serialize, ToSchema)]
-#[serde(untagged)]
-pub enum WrittenPlan {
-    Whole(Box<Plan>),
-    Named(PlanIdOnly),
-}
-
-/// A plan that was written but could not be read back. Read it with `GET /plans/{id}`.
-#[derive(Serialize, ToSchema)]
-// Otherwise a full plan would match both alternatives of `WrittenPlan`, which `oneOf` forbids.
-#[serde(deny_unknown_fields)]
-pub struct PlanIdOnly {
-    pub id: PlanId,
-}
 
 /// The lifetime of a token, a hold (a temporary block on updates) or a node's drain.
 pub struct Lifetime;

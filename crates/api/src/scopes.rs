@@ -13,7 +13,6 @@ use aegis_updates_cluster::state_machine::scope_status::{
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId, ScopeName};
-use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::plan;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::Status;
@@ -84,7 +83,6 @@ pub struct Partitions {
     pub records: Vec<Record>,
     /// The journal records of quorum losses during that update, newest first. Without a quorum, the
     /// cluster cannot record which hosts are unreachable.
-    #[serde(default)]
     pub quorum_losses: Vec<Record>,
 }
 
@@ -103,7 +101,6 @@ pub struct Scope {
     /// The latest update of the scope's nodes.
     pub plan: Option<PlanId>,
     /// The pending updates that include any of the scope's nodes.
-    #[serde(default)]
     pub waiting: Vec<PlanId>,
     /// The most recently executed update.
     pub begun: Option<PlanId>,
@@ -113,7 +110,6 @@ pub struct Scope {
     /// older release.
     pub partition_required: bool,
     /// The nodes that are not members of the cluster now. Each returns to `nodes` if it joins again.
-    #[serde(default)]
     #[schema(value_type = Vec<NodeName>)]
     pub removed_nodes: BTreeSet<NodeName>,
 }
@@ -184,49 +180,6 @@ impl Scope {
             begun: begun.max().map(|(_, id)| id),
             failure: update.and_then(|plan| failure(state, plan)),
         }
-    }
-
-    /// Returns the scope's only pending update. Fails if there are none or several, because an
-    /// approver must never sign a plan that was guessed.
-    pub fn pending_update(&self) -> Result<PlanId, String> {
-        let name = &self.name;
-        match self.waiting[..] {
-            [only] => Ok(only),
-            [] => Err(format!("scope {name} has no pending update")),
-            _ => {
-                let plan_ids: Vec<String> = self.waiting.iter().map(PlanId::to_string).collect();
-                Err(format!(
-                    "scope {name} has several pending updates ({}); choose one with `aegis-updates plan approve PLAN --key FILE`",
-                    format_names(&plan_ids)
-                ))
-            }
-        }
-    }
-
-    /// Returns the scope's most recently executed update, or an error message if there is none.
-    pub fn last_executed_update(&self) -> Result<PlanId, String> {
-        let no_update = || format!("no update has started on the nodes of scope {}", self.name);
-        self.begun.ok_or_else(no_update)
-    }
-
-    /// Checks that all of a plan's nodes belong to this scope. An operator who rolls back a scope
-    /// does not intend to affect any other node.
-    pub fn check_contains_nodes<'a>(
-        &self,
-        id: PlanId,
-        nodes: impl Iterator<Item = &'a NodeName>,
-    ) -> Result<(), String> {
-        let others =
-            nodes.filter(|node| !self.nodes.contains(node) && !self.removed_nodes.contains(node));
-        let others: Vec<&str> = others.map(NodeName::as_str).collect();
-        if others.is_empty() {
-            return Ok(());
-        }
-        Err(format!(
-            "the latest update of scope {} is {id}, which also includes {}\n  to roll back the whole plan, run `aegis-updates rollback {id}`",
-            self.name,
-            format_names(&others)
-        ))
     }
 }
 

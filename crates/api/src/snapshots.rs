@@ -29,7 +29,7 @@ pub struct ProposeSnapshot {
     /// Take a database backup on every node first.
     #[serde(default)]
     pub databases: bool,
-    /// Timeouts and a queue limit for this proposal. Needs cluster version 3.
+    /// Timeouts and a queue limit for this proposal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<SnapshotLimits>,
 }
@@ -59,10 +59,7 @@ pub struct Snapshots {
     pub last_epoch: u64,
     pub pending: usize,
     /// The number of voters that must currently approve a snapshot.
-    pub approvals_needed: Option<usize>,
-    /// Whether the cluster version allows `limits` in a proposal.
-    #[serde(default)]
-    pub accepts_limits: bool,
+    pub approvals_needed: usize,
     /// Whether writes to the cluster state are blocked by a snapshot in progress.
     pub fenced: bool,
     /// The digest of the cluster state at the time of this response.
@@ -101,7 +98,6 @@ pub struct Snapshot {
     pub missing: Vec<NodeName>,
     /// The name of each requested database backup, by node. Null if the backup has not been taken
     /// yet.
-    #[serde(default)]
     pub backups: BTreeMap<NodeName, Option<String>>,
     pub detail: Option<String>,
 }

@@ -59,7 +59,6 @@ impl Failure {
     }
 
     /// Prints the error, includes it in the command's JSON or YAML output, and returns its exit code.
-    #[doc(hidden)]
     pub fn report(&self) -> Exit {
         let text = term::sanitize(&self.to_string());
         let (message, remedy) = split_remedy(&text);

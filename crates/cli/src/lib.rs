@@ -22,7 +22,7 @@
 #![warn(unreachable_pub)]
 
 mod args;
-pub mod commands;
+mod commands;
 mod confirm;
 pub mod exit;
 mod exit_code;
@@ -42,6 +42,16 @@ mod endpoint;
 pub mod help;
 mod local_daemons;
 pub mod output;
+
+/// The renderers that the simulation's tests call.
+#[cfg(feature = "testing")]
+pub mod testing {
+    pub use crate::commands::rollback::rollback_question;
+    pub use crate::follow::receipt::receipt;
+    pub use crate::follow::watch::Teller;
+    pub use crate::output::wrap::wrapped;
+    pub use crate::plan_flow::prompt::previewed;
+}
 
 pub use self::args::{Cli, ConfigVerb, ServeArgs, Verb};
 pub use self::exit::Exit;

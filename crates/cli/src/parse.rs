@@ -21,7 +21,6 @@ impl Cli {
     }
 
     /// Like `read`, but `--version` also prints the commit that the binary was built from.
-    #[doc(hidden)]
     pub fn read_with_commit(commit: Option<&str>) -> Self {
         let raw_args = std::env::args_os().collect::<Vec<_>>();
         // clap does not know `--help-all`. Pass it as `--help`, with the hidden options made

@@ -14,6 +14,7 @@ pub mod advice;
 pub mod cache;
 pub mod decision;
 pub mod journal;
+pub mod migration;
 pub mod policy;
 pub mod restrictions;
 pub mod snapshots;

@@ -125,5 +125,4 @@ pub mod testing {
     pub use crate::installation::start_lock::{installed_mode, lock_file_path};
     pub use crate::process::own_process::passed_in_own_process;
     pub use crate::storage::digests::CHUNK_SIZE;
-    pub use crate::storage::released_files::{assert_kept, read as read_released_file};
 }

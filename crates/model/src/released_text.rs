@@ -1,79 +1,16 @@
 //! Recovers causes from text that has no typed cause beside it.
 //!
-//! Such text comes from an older daemon, from a cluster below the version that stores the type, or from the state and the
-//! journal, whose stored form is fixed. The phrases here are copies of what released builds wrote,
-//! and never change. New code carries a type instead of adding to this module.
+//! Such text comes from the state and the journal, whose stored form is fixed, or from a host's
+//! report. New code carries a type instead of adding to this module.
 
 use std::ops::Range;
 
-use crate::base::ids::PlanId;
 use crate::base::text::{LOG_END, LOG_SEPARATOR, LOG_START};
-use crate::forecast::HostCaution;
 use crate::plans::data_policy::REVIEW_PAUSE;
-use crate::plans::findings::FindingKind;
-use crate::plans::outlook::Outlook;
 
 /// The stored reason for skipping a node that is marked down. It serves as a code: the leader
 /// includes only such a node in a rollback again when its host returns.
 pub const MARKED_DOWN: &str = "its host is marked down";
-
-/// The fallback for `Progress::outlook`, given a node's failure and its data notes.
-pub fn outlook(detail: Option<&str>, notes: &[String]) -> Option<Outlook> {
-    let has_note = |prefix: &str| notes.iter().any(|it| it.starts_with(prefix));
-    let fallback = "the host will try to reinstall the binary that worked";
-    if detail.is_some_and(|it| it.contains(fallback)) {
-        Some(Outlook::FallsBack)
-    } else if has_note("a reboot ") {
-        Some(Outlook::RebootMayLoseData)
-    } else {
-        has_note("exported ").then_some(Outlook::RebootKeepsData)
-    }
-}
-
-/// The fallback for `NodeFinding::kind`. Whatever is not recognized is shown in full.
-#[cfg_attr(feature = "testing", visibility::make(pub))]
-pub(crate) fn finding_kind(text: &str) -> FindingKind {
-    let between = |start: &str, end: &str| text.strip_prefix(start)?.strip_suffix(end);
-    let number = |text: &str| text.split(' ').next()?.parse().ok();
-    let details = [
-        ("the new binary reports version ", ""),
-        ("restarting on the old binary took under ", ""),
-        ("found ", " to carry across the restart"),
-        (
-            "the old binary cannot read the ",
-            ", so a rollback converts them",
-        ),
-        ("statements are steady: ", ""),
-    ];
-    let replayed = between("replicated writes stored and replayed: ", "");
-    let held = between("clients were held for at most ", " s");
-    if text == "checked after the restart" {
-        FindingKind::Checked
-    } else if let Some(export) = between("carried ", " across the restart") {
-        let secrets = number(export).unwrap_or(0);
-        FindingKind::Carried { secrets }
-    } else if let Some(writes) = replayed.and_then(number) {
-        FindingKind::Replayed { writes }
-    } else if let Some(seconds) = held.and_then(number) {
-        FindingKind::Held { seconds }
-    } else if let Some(list) = between("a restart forgets: ", "") {
-        let data = list.split(", ").map(str::to_owned).collect();
-        FindingKind::Forgets { data }
-    } else if text.starts_with("moved clients' writes stay on the other node") {
-        FindingKind::StrandsWrites
-    } else if details
-        .iter()
-        .any(|(start, end)| between(start, end).is_some())
-    {
-        FindingKind::Detail
-    } else {
-        FindingKind::Notice
-    }
-}
-
-pub fn quotes_log(message: &str) -> bool {
-    message.contains(LOG_START)
-}
 
 /// Splits a message into its text without any quoted log, and the lines of the first log.
 pub fn split_log(message: &str) -> (String, Vec<&str>) {
@@ -90,78 +27,12 @@ pub fn split_log(message: &str) -> (String, Vec<&str>) {
     (cause + rest, log)
 }
 
-/// The fallback for `Remarks::has_crashed`. A host quotes the log only after a crash.
-pub fn has_crashed(unhealthy_reason: &str) -> bool {
-    quotes_log(unhealthy_reason)
-}
-
-/// The fallback for `Remarks::awaits_unsealing`.
-pub(crate) fn awaits_unsealing(problem: &str) -> bool {
-    problem.starts_with("the vault is sealed since the restart. ")
-}
-
-const KEEPS_OUT: &str = "aegis-updates keeps clients out of this database";
-
-/// The fallback for `Remarks::fence_cause`. Returns the part of a host's text that describes it.
-pub(crate) fn fence_cause(text: &str) -> Option<&str> {
-    text.get(text.find(KEEPS_OUT)?..)
-}
-
-/// The fallback for `Remarks::is_problem_passing`.
-pub(crate) fn is_problem_passing(problem: &str) -> bool {
-    matches!(
-        problem.strip_prefix(KEEPS_OUT),
-        Some(" until it responds" | " while it repeats the data checks, and then lets them in")
-    )
-}
-
-/// The fallback for `DataStatus::rollback_needs_login`.
-pub fn needs_login(refusal: &str) -> bool {
-    refusal.contains("`database.credentials_file`")
-}
-
-/// The fallback for `PreviewNode::handover_warning`.
-pub fn handover_warning(cautions: &[String]) -> Option<&String> {
-    cautions
-        .iter()
-        .find(|it| it.contains(" is the database's primary: "))
-}
-
-/// The fallback for a daemon that sends its cautions as text.
-pub fn host_caution(text: String) -> HostCaution {
-    match text.starts_with("an upgrade also replaces") {
-        true => HostCaution::SharedBinary(text),
-        false => HostCaution::DataChecks(text),
-    }
-}
-
 /// Returns whether a host's `Remarks::problem` only advises a downgrade of other nodes.
 pub fn advises_downgrade(problem: &str) -> bool {
     problem.contains("would undo this node's rollback. To change it back, run")
 }
 
-/// The fallback for `PreviewNode::origin_failed`. Only an error from the origin names a URL.
-pub fn is_origin_error(artifact_error: &str) -> bool {
-    artifact_error.contains("://")
-}
-
-/// The fallback for `Preview::release_reused`.
-pub fn is_release_reused(selected_by: &str) -> bool {
-    selected_by.starts_with("plan ") || selected_by == "an earlier upload"
-}
-
-/// The fallback for `Help::resumes`.
-pub fn resumed_plan(command: &str) -> Option<PlanId> {
-    let arguments = command.strip_prefix("aegis-updates plan resume ")?;
-    arguments.split(' ').next()?.parse().ok()
-}
-
-/// The fallback for `Help::rolls_back`.
-pub fn is_rollback_command(command: &str) -> bool {
-    command.split(' ').take(2).eq(["aegis-updates", "rollback"])
-}
-
-/// Splits a printed error into the released JSON fields `error` and `remedy`.
+/// Splits a printed error into the JSON fields `error` and `remedy`.
 pub fn split_remedy(printed: &str) -> (&str, &str) {
     let (message, remedy) = printed.split_once("\n  help: ").unwrap_or((printed, ""));
     (message.strip_prefix("error: ").unwrap_or(message), remedy)
@@ -179,8 +50,8 @@ pub fn explain_code(detail: &str) -> String {
     }
 }
 
-/// Removes the announcement in `StoredText::rollback_notice` from a message, for display after the
-/// notice period has ended.
+/// Removes the announcement of a rollback, in either stored wording, from the detail of a quorum loss.
+/// It is for display after the notice period has ended.
 pub fn without_rollback_notice(message: &str) -> String {
     message
         .replace("; everything is taken back unless it is paused", "")
@@ -239,30 +110,4 @@ fn separators(message: &str, patterns: &[&str]) -> Vec<usize> {
         }
     }
     offsets
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Released leaders read these texts.
-    #[test]
-    fn typed_causes_are_sent_with_their_released_text() {
-        use crate::data::shut_out::FenceCause::*;
-        assert!(awaits_unsealing(crate::data::carry::AWAITS_UNSEALING));
-        for cause in [
-            DataMissing,
-            RestoreIncomplete,
-            Unverified,
-            NoResponse,
-            Checking,
-        ] {
-            let text = cause.to_string();
-            assert_eq!(fence_cause(&format!("down; {text}")), Some(text.as_str()));
-            assert_eq!(
-                is_problem_passing(&text),
-                matches!(cause, NoResponse | Checking)
-            );
-        }
-    }
 }

@@ -116,9 +116,9 @@ impl Member {
         self.change(change, true, timeout).await
     }
 
-    /// Completes a change that was left in joint consensus. This build changes a voter in one entry,
-    /// but a leader of an earlier release takes two, and can stop between them. If `retain` is true,
-    /// removed voters become learners.
+    /// Completes a change that was left in joint consensus. A change of one voter needs no joint
+    /// consensus, but a migrated log can end in it. If `retain` is true, removed voters become
+    /// learners.
     pub async fn finish_membership_change(
         &self,
         retain: bool,

@@ -37,7 +37,7 @@ pub use self::propose::Reply;
 use self::reports::Reporter;
 pub use self::settings::{PeerSettings, RaftSettings, RaftSnapshotPolicy, Timing};
 use crate::mutex::MutexExt as _;
-use crate::network::{LeaderContact, Network, PeerClient};
+use crate::network::{LeaderContact, Network, PeerClient, VersionMismatch};
 use crate::pki::{self, Credentials};
 use crate::platform::run_blocking;
 use crate::store::{AppendTime, Disk, Raft};
@@ -143,6 +143,11 @@ impl Member {
     /// for example, that this member was removed or that the clocks differ.
     pub fn unreachable_reason(&self, members: &[u64]) -> Option<String> {
         self.0.network.unreachable_reason(members)
+    }
+
+    /// Returns how the cluster version of `member` differed in the latest request to it.
+    pub fn version_mismatch(&self, member: u64) -> Option<VersionMismatch> {
+        self.0.network.version_mismatch(member)
     }
 
     /// Returns whether a peer currently rejects this member as removed. That can also happen

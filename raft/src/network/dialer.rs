@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 use super::connections::{Connections, Lane};
 use super::faults::{FaultAction, Faults, MessageKind};
 use super::removals::{ABSENT_AT_HEADER, REMOVED_HEADER, Removals};
+use super::version::{self, Mismatches};
 use crate::pki::CertIdentity;
 use crate::types::MembershipRecord;
 
@@ -35,6 +36,7 @@ pub(crate) struct Dialer {
     connections: Arc<Connections>,
     faults: Option<Arc<dyn Faults>>,
     pub(super) removals: Removals,
+    pub(super) mismatches: Mismatches,
 }
 
 /// Why a call returned no response.
@@ -65,6 +67,7 @@ impl Dialer {
             connections: Arc::new(Connections::new(me, tls, overrides)),
             faults,
             removals: Removals::default(),
+            mismatches: Mismatches::default(),
         }
     }
 
@@ -116,8 +119,29 @@ impl Dialer {
         self.connections.is_refused(to).await
     }
 
-    /// Sends a request to member `to` and reads the whole response, with a timeout of `within`.
+    /// Sends a request to member `to` and reads the whole response within `time_limit`. Fails if the
+    /// member has another cluster version.
     pub(super) async fn call(
+        &self,
+        to: u64,
+        lane: Lane,
+        kind: MessageKind,
+        mut request: Request<Bytes>,
+        time_limit: Duration,
+    ) -> Result<Response<Bytes>, CallError> {
+        version::add_prefix(&mut request).map_err(|error| CallError::NotSent(error.to_string()))?;
+        let result = self.round_trip(to, lane, kind, request, time_limit).await;
+        let response = result.as_ref().ok();
+        let mismatch = response.and_then(|response| version::check(response.headers()).err());
+        self.mismatches.record(to, mismatch);
+        match mismatch {
+            // The member has not acted on the request.
+            Some(mismatch) => Err(CallError::NotSent(mismatch.to_string())),
+            None => result,
+        }
+    }
+
+    async fn round_trip(
         &self,
         to: u64,
         lane: Lane,

@@ -2,7 +2,7 @@
 //!
 //! Each member has one listener. `server` authorizes each request, passes paths under `/raft/` to
 //! `routes` and passes all other paths to the application's `Handler`. `wire` defines the Raft
-//! messages.
+//! messages, and `version` keeps members of different cluster versions apart.
 //!
 //! Outgoing requests come from openraft through `client`, or from the application through
 //! `PeerClient`. Both use `dialer`, which takes connections from the pool in `connections`. The
@@ -29,6 +29,7 @@ mod removals;
 mod routes;
 mod server;
 mod tls;
+mod version;
 mod wire;
 
 use std::collections::BTreeMap;
@@ -53,6 +54,7 @@ pub use self::peer::{
 };
 pub(crate) use self::routes::{Routes, local_read_index};
 pub(crate) use self::server::{Router, serve};
+pub use self::version::VersionMismatch;
 pub use self::wire::JOIN;
 pub(crate) use self::wire::{ReadIndexResponse, ReportResponse};
 use crate::pki::{self, CertIdentity, Credentials};
@@ -192,6 +194,10 @@ impl Network {
     /// Returns the latest error for the peer in `members` with the longest outage.
     pub(crate) fn unreachable_reason(&self, members: &[u64]) -> Option<String> {
         self.reachability.reason(members)
+    }
+
+    pub(crate) fn version_mismatch(&self, member: u64) -> Option<VersionMismatch> {
+        self.dialer.mismatches.get(member)
     }
 
     pub(crate) fn recovered_at(&self) -> Option<String> {

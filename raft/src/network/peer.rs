@@ -14,7 +14,7 @@ use super::channel::Connector;
 use super::connections::{Lane, http_handshake};
 use super::dialer::{CallError, Dialer};
 use super::faults::MessageKind;
-use super::tls;
+use super::{tls, version};
 use crate::pki;
 
 /// The size limit for a join response, which is normally a few kilobytes.
@@ -85,9 +85,10 @@ pub enum PeerError {
 pub async fn request_join(
     address: &str,
     fingerprint: [u8; 32],
-    request: Request<Bytes>,
+    mut request: Request<Bytes>,
     time_limit: Duration,
 ) -> Result<Response<Bytes>, JoinError> {
+    version::add_prefix(&mut request).map_err(|error| JoinError(error.to_string()))?;
     let tls = tls::join_config(fingerprint).map_err(|pki::Error(reason)| JoinError(reason))?;
     let exchange = async {
         let connector = Connector::new(None, tls);
@@ -100,6 +101,7 @@ pub async fn request_join(
             .await
             .map_err(|e| failed(&e))?;
         let (head, body) = response.into_parts();
+        version::check(&head.headers).map_err(|e| failed(&e))?;
         let body = Limited::new(body, JOIN_RESPONSE_MAX)
             .collect()
             .await

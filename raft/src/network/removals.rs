@@ -19,7 +19,6 @@ use crate::types::MembershipRecord;
 /// Marks a response that rejects its sender as a removed member.
 pub(super) const REMOVED_HEADER: &str = "x-member-removed";
 /// Accompanies `REMOVED_HEADER` with the log index of a committed membership that lacks the sender.
-/// Earlier releases omit it.
 pub(super) const ABSENT_AT_HEADER: &str = "x-member-absent-at";
 /// A removed member that is still running calls more often than this.
 const CALLER_TIMEOUT: Duration = Duration::from_secs(15);

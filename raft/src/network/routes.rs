@@ -125,19 +125,10 @@ impl Routes {
             Ok(body) => body.to_bytes(),
             Err(error) => return error_response(StatusCode::BAD_REQUEST, &error.to_string()),
         };
+        let known_report = known_report.unwrap_or(0);
         let response = match path.as_str() {
-            wire::REPORT => self.report(sender, known_report.unwrap_or(0), &body).await,
-            path => match known_report {
-                Some(known_report) => self.dispatch_rpc(path, known_report, sender, &body).await,
-                // Only old releases (on-disk format 1) omit the header. They compute a different
-                // state from the same entries, so such a member must not lead this one.
-                None => Err(ErrorResponse(
-                    StatusCode::UPGRADE_REQUIRED,
-                    format!(
-                        "member {sender} is too old for this cluster; upgrade aegis-updates there"
-                    ),
-                )),
-            },
+            wire::REPORT => self.report(sender, known_report, &body).await,
+            path => self.dispatch_rpc(path, known_report, sender, &body).await,
         };
         match response {
             Ok(bytes) => Response::new(full_body(bytes)),
@@ -165,7 +156,7 @@ impl Routes {
             wire::READ_INDEX => self.read_index(body).await,
             _ => Err(ErrorResponse(
                 StatusCode::NOT_FOUND,
-                format!("this daemon version does not support the route {path}"),
+                format!("there is no route {path}"),
             )),
         }
     }

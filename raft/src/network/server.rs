@@ -19,7 +19,7 @@ use super::channel::Acceptor;
 use super::removals::{ABSENT_AT_HEADER, REMOVED_HEADER};
 use super::routes::{PeerStatus, Routes, error_response};
 use super::wire::{JOIN, PREFIX};
-use super::{Body, Handler, JoinFilter, PeerIdentity};
+use super::{Body, Handler, JoinFilter, PeerIdentity, version};
 use crate::platform::{TcpListener, TcpStream};
 
 /// A connection is closed if the peer is too slow to complete the handshake or to send its request
@@ -106,7 +106,9 @@ async fn serve_connection(
     let service = service_fn(move |request| {
         let router = service_router.clone();
         async move {
-            Ok::<_, std::convert::Infallible>(router.dispatch(identity, key, remote, request).await)
+            let mut response = router.dispatch(identity, key, remote, request).await;
+            version::add_header(response.headers_mut());
+            Ok::<_, std::convert::Infallible>(response)
         }
     });
     let served = http1::Builder::new()
@@ -136,10 +138,18 @@ impl Router {
         identity: PeerIdentity,
         key: Option<[u8; 32]>,
         remote: IpAddr,
-        request: Request<Incoming>,
+        mut request: Request<Incoming>,
     ) -> Response<Body> {
+        let is_same_version = match version::strip_prefix(request.uri()) {
+            Some(uri) => {
+                *request.uri_mut() = uri;
+                true
+            }
+            None => false,
+        };
         let path = request.uri().path();
         let member = match identity {
+            PeerIdentity::Anonymous if !is_same_version => return version::rejection(),
             PeerIdentity::Anonymous if path == JOIN => {
                 return (self.handler)(identity, request).await;
             }
@@ -187,7 +197,10 @@ impl Router {
             }
             return response;
         }
-        if is_raft_path {
+        // Checked last, so that a removed host learns of its removal whatever its version.
+        if !is_same_version {
+            version::rejection()
+        } else if is_raft_path {
             self.routes.handle(member, request).await
         } else {
             (self.handler)(identity, request).await

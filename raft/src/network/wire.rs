@@ -1,9 +1,8 @@
 //! The paths and messages of the Raft protocol between members, and their conversions to and from
 //! openraft's types.
 //!
-//! Messages are this crate's own records, encoded as MessagePack with named fields. Daemons of
-//! different versions therefore stay compatible when openraft's types change. On the wire, a vote
-//! is called a "ballot" and a Raft snapshot an "image".
+//! Messages are this crate's own records, encoded as MessagePack with named fields, so that an
+//! update of openraft needs no new cluster version.
 //!
 //! A *report number* is a counter that each member sends to its peers, so that they can detect if
 //! its store was restored from an old copy (see `store::reports`).
@@ -24,14 +23,14 @@ use crate::types::{
 
 /// Paths with this prefix are reserved for Raft and never reach the application's handler.
 pub(super) const PREFIX: &str = "/raft/";
-pub(super) const VOTE: &str = "/raft/v1/vote";
-pub(super) const PRE_VOTE: &str = "/raft/v1/pre-vote";
-pub(super) const APPEND: &str = "/raft/v1/append";
-pub(super) const TRANSFER: &str = "/raft/v1/transfer-leader";
-pub(super) const SNAPSHOT_CHUNK: &str = "/raft/v1/image/chunk";
-pub(super) const SNAPSHOT_INSTALL: &str = "/raft/v1/image/install";
-pub(super) const READ_INDEX: &str = "/raft/v1/read-index";
-pub(super) const REPORT: &str = "/raft/v1/report";
+pub(super) const VOTE: &str = "/raft/vote";
+pub(super) const PRE_VOTE: &str = "/raft/pre-vote";
+pub(super) const APPEND: &str = "/raft/append";
+pub(super) const TRANSFER: &str = "/raft/transfer-leader";
+pub(super) const SNAPSHOT_CHUNK: &str = "/raft/snapshot/chunk";
+pub(super) const SNAPSHOT_INSTALL: &str = "/raft/snapshot/install";
+pub(super) const READ_INDEX: &str = "/raft/read-index";
+pub(super) const REPORT: &str = "/raft/report";
 /// A header on every request. It holds the highest report number that the sender has stored for the
 /// receiver.
 pub(super) const KNOWN_REPORT_HEADER: &str = "x-heard";
@@ -44,11 +43,9 @@ pub(super) struct WireVoteRequest {
     pub(super) vote: VoteRecord,
     #[serde(rename = "last")]
     last_log_id: Option<LogIdRecord>,
-    /// The leader authorized this election, so a voter ignores its leader lease. Earlier releases
-    /// cannot decode a vote request without this field.
+    /// The leader authorized this election, so a voter ignores its leader lease.
     leadership_transfer: bool,
-    /// What the sender has applied. Earlier releases omit it.
-    #[serde(default)]
+    /// What the sender has applied.
     pub(super) history: History,
 }
 
@@ -76,16 +73,10 @@ pub(super) struct AppendRequest {
     /// The leader's clock when it sent the request, from which the follower estimates the delay.
     pub(super) sent: SendTime,
     /// How long before `sent` the leader last appended an entry. It is 0 in a request without
-    /// entries, and earlier releases omit it.
-    #[serde(default, skip_serializing_if = "is_zero")]
+    /// entries.
     pub(super) age_ms: u64,
-    /// What the sender has applied. Earlier releases omit it.
-    #[serde(default)]
+    /// What the sender has applied.
     pub(super) history: History,
-}
-
-const fn is_zero(value: &u64) -> bool {
-    *value == 0
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -135,8 +126,7 @@ pub(super) struct InstallRequest {
     pub(super) meta: SnapshotMetaRecord,
     pub(super) sha256: [u8; 32],
     pub(super) bytes: u64,
-    /// What the sender has applied. Earlier releases omit it.
-    #[serde(default)]
+    /// What the sender has applied.
     pub(super) history: History,
 }
 
@@ -163,13 +153,11 @@ pub(super) struct ReportRequest {
     pub(super) number: u64,
     /// The sender's own address, and the address changes announced to it. Relaying them lets two
     /// members that both moved find each other.
-    #[serde(default)]
     pub(super) addresses: BTreeMap<u64, String>,
-    #[serde(default)]
     pub(super) store: StoreReport,
 }
 
-/// What a member reports about its own store. Earlier releases omit it.
+/// What a member reports about its own store.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub(crate) struct StoreReport {
     pub(super) history: History,
@@ -189,7 +177,6 @@ pub(crate) struct ReportResponse {
     /// The responder's membership, which may have changed while the requester was offline.
     #[serde(rename = "configured")]
     pub(crate) membership: MembershipRecord,
-    #[serde(default)]
     pub(crate) store: StoreReport,
 }
 
@@ -345,7 +332,7 @@ impl From<AppendResult<Types>> for AppendResponse {
         match result {
             // openraft accepts either all of a request's entries or none.
             Ok(_) => Self::Success,
-            // Earlier releases could not decode a hint. Without one, the leader uses binary search.
+            // Without a hint, the leader finds the matching entry by binary search.
             Err(AppendError::Conflict { log_id: _, hint: _ }) => Self::Conflict,
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote.into()),
         }
@@ -435,7 +422,6 @@ impl From<TransferResponse> for TransferLeaderResponse<Types> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::encoding::{decode, encode};
 
     #[test]
     fn transfer_flag_applies_only_to_the_leader_of_the_preceding_term() {
@@ -468,23 +454,5 @@ mod tests {
         let partial = |index| AppendResponse::Partial(id(index)).into_result(previous, last);
         assert_eq!([1, 4, 5].map(partial), [None, Some(Ok(last)), None]);
         assert_eq!(AppendResponse::Conflict.into_result(None, last), None);
-    }
-
-    #[test]
-    fn vote_request_carries_the_released_transfer_flag() {
-        /// The field that earlier releases require in a vote request.
-        #[derive(Deserialize)]
-        struct Released {
-            leadership_transfer: bool,
-        }
-        for leadership_transfer in [false, true] {
-            let request = VoteRequest {
-                leadership_transfer_from: leadership_transfer.then(|| Vote::new_committed(1, 2)),
-                ..VoteRequest::new(Vote::new(2, 1), None)
-            };
-            let bytes = encode(&WireVoteRequest::from(request)).unwrap();
-            let released: Released = decode("vote request", &bytes).unwrap();
-            assert_eq!(released.leadership_transfer, leadership_transfer);
-        }
     }
 }

@@ -53,6 +53,14 @@ impl Credentials {
     }
 }
 
+impl Authority {
+    /// Returns whether `bundle` contains this CA's certificate, in any PEM layout.
+    pub fn is_in(&self, bundle: &str) -> bool {
+        let own = fingerprint(&self.certificate_pem);
+        own.is_ok() && certificates(bundle).iter().any(|it| fingerprint(it) == own)
+    }
+}
+
 /// Returns whether the CA signed the certificate and the certificate is valid at `at`. This is the
 /// check that TLS would make at that time.
 pub fn is_signed_by(certificate_pem: &str, authority_pem: &str, at: SystemTime) -> bool {

@@ -203,6 +203,15 @@ fn import_reads_one_file_with_crlf_and_other_blocks() {
 }
 
 #[test]
+fn ca_is_found_in_a_bundle_with_another_layout() {
+    let [ca, other] = ["a", "b"].map(|name| Authority::create(name, fixed_time()).unwrap());
+    let layout = pem::EncodeConfig::new().set_line_wrap(76);
+    let wide = pem::encode_config(&pem::parse(&ca.certificate_pem).unwrap(), layout);
+    assert!(ca.is_in(&format!("{}{wide}", other.certificate_pem)));
+    assert!(!other.is_in(&wide));
+}
+
+#[test]
 fn import_explains_an_unusable_key() {
     let ca = Authority::create("a", fixed_time()).unwrap();
     let headers = "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-256-CBC,00\n\n";

@@ -5,7 +5,7 @@
 //!
 //! `Store` opens the directory. `log` and `state` implement openraft's storage traits on top of the
 //! shared `Disk`, and `wal` syncs their writes. `reports` detects a store that was restored from an
-//! old copy. `recover` and `rewrite` modify a store while no member is running on it.
+//! old copy. `recover` and `migration` modify a store while no member is running on it.
 
 mod clock;
 mod columns;
@@ -15,10 +15,10 @@ mod divergence;
 mod identity;
 pub mod inspect;
 mod log;
+mod migration;
 mod open;
 mod recover;
 mod reports;
-mod rewrite;
 mod snapshot;
 mod state;
 #[cfg(test)]
@@ -35,8 +35,8 @@ pub(crate) use self::disk::Disk;
 pub use self::identity::{Identity, OpenError, Presence};
 #[cfg(test)]
 pub(crate) use self::log::LogStore;
-pub use self::open::{Store, raise_format};
-pub use self::rewrite::{StateRows, rewrite_state};
+pub use self::migration::{Converted, StateRows, migrate};
+pub use self::open::Store;
 #[cfg(feature = "testing")]
 pub use self::snapshot::rows as image_rows;
 pub(crate) use self::snapshot::{Chunk, ReceiveError, SnapshotFile, SnapshotReceiver, verify};

@@ -18,20 +18,15 @@ use super::log::LogStore;
 use super::snapshot;
 use super::snapshot::SnapshotReceiver;
 use super::state::StateMachine;
+use crate::CLUSTER_VERSION;
 use crate::application::Application;
 use crate::durable::{sync_directory, sync_file};
 use crate::fatal::Fatal;
 use crate::platform::rocks::WriteBatch;
 use crate::types::LogIdRecord;
 
-/// The newest stored format that this build reads.
-const FORMAT: u32 = 2;
-/// The format number that a new store gets. Older daemons (cluster version 1) use the same layout
-/// as format 2, but label it 1 and reject any higher number. A store keeps this number until
-/// `raise_format` is called, so that those daemons can still open it.
-const INITIAL_FORMAT: u32 = 1;
-/// The format number is also kept in a plain file, because an older version may be unable to open a
-/// newer database at all.
+/// A store's format number is the cluster version that it was created with or migrated to. It is
+/// also kept in a plain file, because a build may be unable to open a newer database at all.
 const FORMAT_FILE: &str = "format";
 pub(super) const DATABASE: &str = "db";
 /// The directory of the Raft snapshots, which stored names call "images".
@@ -79,7 +74,7 @@ impl Store {
         let database = Database::new(db, fatal);
         check_owner(dir, &database, &identity, presence)?;
         if !exists {
-            write_format_file(dir, INITIAL_FORMAT).map_err(|error| unreadable(dir, error))?;
+            write_format_file(dir).map_err(|error| unreadable(dir, error))?;
         }
         let snapshot_dir = dir.join(SNAPSHOT_DIR);
         let disk = Disk::load(database, Arc::new(clock), identity, &snapshot_dir)
@@ -116,14 +111,6 @@ impl Store {
     }
 }
 
-/// Records the current format in an existing store. Older builds then refuse to open it.
-pub fn raise_format(dir: &Path) -> io::Result<()> {
-    match read_format_file(dir).map_err(io::Error::other)? {
-        Some(format) if format < FORMAT => write_format_file(dir, FORMAT),
-        _ => Ok(()),
-    }
-}
-
 /// Returns the store's format, or `None` if the directory holds no store. Rejects a newer format.
 pub(super) fn read_format_file(dir: &Path) -> Result<Option<u32>, OpenError> {
     let text = match fs::read_to_string(dir.join(FORMAT_FILE)) {
@@ -140,11 +127,11 @@ pub(super) fn read_format_file(dir: &Path) -> Result<Option<u32>, OpenError> {
 }
 
 fn check_format(dir: &Path, found: u32) -> Result<(), OpenError> {
-    if found > FORMAT {
+    if found > CLUSTER_VERSION {
         return Err(OpenError::NewerFormat {
             dir: dir.to_owned(),
             found,
-            supported: FORMAT,
+            supported: CLUSTER_VERSION,
         });
     }
     Ok(())
@@ -185,7 +172,7 @@ fn check_owner(
 
 fn write_owner(database: &Database, identity: &Identity) -> io::Result<()> {
     let mut batch = WriteBatch::default();
-    database.put_meta(&mut batch, key::FORMAT, &INITIAL_FORMAT)?;
+    database.put_meta(&mut batch, key::FORMAT, &CLUSTER_VERSION)?;
     database.put_meta(&mut batch, key::IDENTITY, identity)?;
     fail_point("store.owner.before");
     database.write(batch)?;
@@ -203,10 +190,10 @@ fn prepare_directories(dir: &Path) -> io::Result<()> {
 
 /// Writes the format file atomically. A new store writes it last, so its presence means that the
 /// store is complete.
-fn write_format_file(dir: &Path, format: u32) -> io::Result<()> {
+pub(super) fn write_format_file(dir: &Path) -> io::Result<()> {
     let temp_path = dir.join("format.new");
     let mut file = File::create(&temp_path)?;
-    writeln!(file, "{format}")?;
+    writeln!(file, "{CLUSTER_VERSION}")?;
     sync_file(&file)?;
     fail_point("store.format.before");
     fs::rename(&temp_path, dir.join(FORMAT_FILE))?;

@@ -59,7 +59,7 @@ pub(crate) struct AppliedRow {
     /// The highest member ID that has ever been in the membership. IDs are never reused, so a lower
     /// ID that is not in the membership belongs to a removed member.
     pub(crate) member_id_max: u64,
-    /// Empty if an earlier release wrote the row.
+    /// Covers only the entries that were applied since the store began to keep a history.
     #[serde(default, skip_serializing_if = "History::is_empty")]
     pub(crate) history: History,
 }

@@ -99,7 +99,7 @@ async fn membership_change_waits_for_the_new_leaders_first_commit() {
 }
 
 /// Voters normally reject candidates while they hold a lease for the current leader. A request with
-/// the transfer flag, encoded as released daemons send it, must be granted anyway.
+/// the transfer flag must be granted anyway.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_transfer_flag_overrides_the_leader_lease() {
     let mut cluster = TestCluster::with_long_leases();
@@ -121,7 +121,7 @@ async fn released_transfer_flag_overrides_the_leader_lease() {
     }
 }
 
-/// Requests a vote for the term after `term`, encoded as released daemons encode it. Returns
+/// Requests a vote for the term after `term`. Returns
 /// whether it was granted.
 async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transfer: bool) -> bool {
     #[derive(Serialize)]
@@ -141,6 +141,7 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         ballot: WireVote,
         last: Option<WireLogId>,
         leadership_transfer: bool,
+        history: [u8; 0],
     }
     #[derive(Deserialize)]
     struct VoteResponse {
@@ -158,6 +159,7 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
             index: candidate.member.view().last_log.unwrap(),
         }),
         leadership_transfer,
+        history: [],
     });
     let response = send_vote(candidate, voter, body.unwrap()).await;
     assert_eq!(response.status(), StatusCode::OK);

@@ -73,7 +73,7 @@ fn get(path: &str) -> Request<Bytes> {
 pub async fn send_vote(sender: &Host, voter: u64, body: Vec<u8>) -> http::Response<Bytes> {
     // Every Raft request needs this header, with which the receiver checks whether its store
     // was restored from an old copy. The value 0 always passes.
-    let request = Request::post("/raft/v1/vote").header("x-heard", 0);
+    let request = Request::post("/raft/vote").header("x-heard", 0);
     let request = request.body(Bytes::from(body)).unwrap();
     let client = sender.member.peer_client();
     client.request(voter, request, LONG_TIMEOUT).await.unwrap()
@@ -170,7 +170,7 @@ async fn a_removed_member_is_refused_everywhere() {
         StatusCode::OK
     );
     hosts[0].member.remove(3, LONG_TIMEOUT).await.unwrap();
-    for path in ["/health", "/raft/v1/vote", JOIN] {
+    for path in ["/health", "/raft/vote", JOIN] {
         assert_eq!(
             get_from_member_1(&removed_client, path).await.unwrap().0,
             StatusCode::FORBIDDEN,
@@ -211,6 +211,7 @@ async fn vote_request_for_another_member_is_rejected() {
         ballot: WireVote,
         last: Option<u64>,
         leadership_transfer: bool,
+        history: [u8; 0],
     }
     let mut cluster = TestCluster::with_long_leases();
     let hosts = cluster.form(3).await;
@@ -225,6 +226,7 @@ async fn vote_request_for_another_member_is_rejected() {
         ballot,
         last: None,
         leadership_transfer: true,
+        history: [],
     })
     .unwrap();
     let response = send_vote(&hosts[1], 1, forged).await;
@@ -248,7 +250,7 @@ async fn anonymous_host_can_only_call_join() {
         response.body(),
         "1 heard /join from a peer without a certificate"
     );
-    for path in ["/health", "/raft/v1/append"] {
+    for path in ["/health", "/raft/append"] {
         let response = request_join(address, ca_fingerprint, get(path), LONG_TIMEOUT)
             .await
             .unwrap();

@@ -6,6 +6,7 @@
 //! reported becomes `Participation::Outdated`, and neither votes nor acknowledges entries. The test
 //! application stores each value with a leading `=`.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::sync::Arc;
@@ -276,6 +277,7 @@ async fn send_old_report(sender: &Host, witness: u64, is_outdated: bool) -> u64 
     #[derive(Serialize)]
     struct ReportRequest {
         number: u64,
+        addresses: BTreeMap<u64, String>,
         store: StoreReport,
     }
     #[derive(Deserialize)]
@@ -286,8 +288,13 @@ async fn send_old_report(sender: &Host, witness: u64, is_outdated: bool) -> u64 
         is_outdated,
         ..StoreReport::default()
     };
-    let body = rmp_serde::to_vec_named(&ReportRequest { number: 0, store }).unwrap();
-    let request = Request::post("/raft/v1/report").body(body.into()).unwrap();
+    let body = rmp_serde::to_vec_named(&ReportRequest {
+        number: 0,
+        addresses: BTreeMap::new(),
+        store,
+    })
+    .unwrap();
+    let request = Request::post("/raft/report").body(body.into()).unwrap();
     let client = sender.member.peer_client();
     let response = client
         .request(witness, request, LONG_TIMEOUT)

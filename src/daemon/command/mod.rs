@@ -18,7 +18,6 @@
 //! ```
 
 mod bootstrap;
-mod compat;
 mod doctor;
 mod hand_back;
 mod host_setup;
@@ -52,10 +51,9 @@ use aegis_updates_server::{
     supervisor_settings,
 };
 use anyhow::{Context as _, anyhow};
-pub use bootstrap::join;
-pub use compat::{init, run_database};
 use tracing_subscriber::EnvFilter;
 
+pub use self::bootstrap::join;
 use self::host_setup::{adopt, rejoin_command, start_command};
 use crate::config::command::read;
 
@@ -138,6 +136,16 @@ pub async fn run(cli: Cli) -> Exit {
         verb => return cli::run(globals, verb).await,
     };
     term::finish(exit)
+}
+
+/// Runs `cluster init` with a newly generated CA.
+pub fn init(path: &Path, globals: &Globals) -> Exit {
+    bootstrap::init(path, None, None, globals)
+}
+
+/// Runs `run-database` without `--detach` or `--foreground`.
+pub async fn run_database(path: &Path) -> Exit {
+    run_supervisor(path, false, false).await
 }
 
 /// Runs the daemon until it receives SIGTERM or SIGINT.
@@ -299,8 +307,8 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
         let message = format!(
             "recovery is not needed: this host can reach {reachable_nodes}, and together they form a majority. \
              Run `aegis-updates status` on {reachable_nodes} and `aegis-updates doctor` here to check whether \
-             this host was removed or its clock is wrong. To recover from this host anyway, stop \
-             the other daemons first"
+             this host was removed, its clock is wrong or an upgrade is unfinished. To recover from this \
+             host anyway, stop the other daemons first"
         );
         return fail(Exit::Refused, message);
     }
@@ -404,10 +412,7 @@ fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
 const OPENRAFT_FILTER: &str = "openraft=error";
 
 fn init_logging(config: &Config) -> anyhow::Result<()> {
-    let filter = format!(
-        "{OPENRAFT_FILTER},{}",
-        compat::log_filter(&config.log.filter)
-    );
+    let filter = format!("{OPENRAFT_FILTER},{}", config.log.filter);
     let filter =
         EnvFilter::try_new(filter).map_err(|error| anyhow!("invalid log.filter: {error}"))?;
     let subscriber = tracing_subscriber::fmt()

@@ -207,7 +207,7 @@ impl SchemaValidator<'_> {
             let mut fields = fields.iter();
             return fields.try_for_each(|(_, field)| self.validate(value_schema, field, location));
         };
-        // These types are also stored or sent to older members, which must not see the fields.
+        // These types are also stored, and omit the fields if they are not set.
         let is_missing = |name: &&String| {
             !fields.contains_key(*name)
                 && ![

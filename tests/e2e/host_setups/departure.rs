@@ -16,22 +16,6 @@ fn remove_during_restarts(manager: Manager) {
     machine.run("remove_after_interrupted_restart");
 }
 
-fn upgrade_by_hand_and_reboot(machine: &Layout) {
-    machine.run("upgrade_and_write");
-    machine.reboot();
-    machine.run("check_upgrade");
-}
-
-#[test]
-#[ignore = "needs two packages and root: cargo xtask lab setups"]
-fn leftovers_of_the_previous_release_are_undone() {
-    let package = std::env::var("PREVIOUS_PACKAGE").expect("run `cargo xtask lab setups`");
-    let machine = boot(Manager::Pm2);
-    machine.host.copy(package.as_ref(), "/var/tmp/previous.deb");
-    machine.run("upgrade_host_of_previous_release");
-    upgrade_by_hand_and_reboot(&machine);
-}
-
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn saved_list_is_restored_before_a_partial_roll_returns() {

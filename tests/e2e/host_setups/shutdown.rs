@@ -45,8 +45,9 @@ const SUPERVISOR: &str = "\
     sealed: vault 7001 seal -X POST REBOOT expect_loss vault 7001
     forbidden: forbid_export; systemctl disable $DAEMON REBOOT expect_no_export";
 
-const UPGRADE: &str = "\
-    upgraded: systemctl disable $DAEMON REBOOT expect_no_export
+/// The configuration has no `export_at_shutdown`.
+const WITHOUT_EXPORT_KEY: &str = "\
+    no-consent: systemctl disable $DAEMON REBOOT expect_no_export
     consent: type_step_from_doctor REBOOT expect_kept
     leave: leave_and_check";
 
@@ -76,13 +77,10 @@ fn secrets_survive_under_the_supervisor_with_a_login() {
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
-fn upgraded_host_exports_only_with_consent() {
+fn host_without_the_export_key_exports_only_with_consent() {
     let machine = boot(Manager::Systemd, 1);
-    if let Ok(package) = std::env::var("RELEASED_PACKAGE") {
-        machine.host.copy(package.as_ref(), "/var/tmp/released.deb");
-    }
-    machine.run("set_up_before_upgrade");
-    run_cases(&machine, UPGRADE);
+    machine.run("set_up_without_export_key");
+    run_cases(&machine, WITHOUT_EXPORT_KEY);
 }
 
 /// The second node has no `--data-dir`.

@@ -1,15 +1,15 @@
-//! Upgrades the package on a machine that a released build set up and rolled. The machine then rolls
-//! back with that build's copies, rolls again, and is started from the operator's own files. The
-//! scripts are in `tests/lab/upgrade.sh`.
+//! Upgrades the package on one machine with three nodes, which the previous release set up and
+//! rolled. The machine then rolls back with that release's copies, rolls again, and is started from
+//! the operator's own files. The scripts are in `tests/lab/package_upgrade.sh`.
 
 use super::one_host::layout::{Layout, Manager};
 
-fn rolled_by_released_build(manager: Manager) -> Layout {
-    let package = std::env::var("RELEASED_PACKAGE").expect("run `cargo xtask lab upgrade`");
+fn rolled_by_previous_release(manager: Manager) -> Layout {
+    let package = std::env::var("PREVIOUS_PACKAGE").expect("run `cargo xtask lab upgrade`");
     let machine = Layout::boot_with_operator(manager, None);
-    machine.load("upgrade.sh");
-    machine.host.copy(package.as_ref(), "/var/tmp/released.deb");
-    machine.run("roll_with_released_package");
+    machine.load("package_upgrade.sh");
+    machine.host.copy(package.as_ref(), "/var/tmp/previous.deb");
+    machine.run("roll_with_previous_package");
     machine
 }
 
@@ -23,19 +23,19 @@ fn upgrade_and_use(machine: &Layout) {
 #[test]
 #[ignore = "needs two packages and root: cargo xtask lab upgrade"]
 fn unedited_ecosystem_file_starts_the_rolled_version() {
-    upgrade_and_use(&rolled_by_released_build(Manager::Pm2));
+    upgrade_and_use(&rolled_by_previous_release(Manager::Pm2));
 }
 
 #[test]
 #[ignore = "needs two packages and root: cargo xtask lab upgrade"]
 fn edited_ecosystem_file_keeps_working() {
-    let machine = rolled_by_released_build(Manager::Pm2);
+    let machine = rolled_by_previous_release(Manager::Pm2);
     machine.run("edit_ecosystem_file");
     upgrade_and_use(&machine);
 }
 
 #[test]
 #[ignore = "needs two packages and root: cargo xtask lab upgrade"]
-fn old_drop_ins_keep_working() {
-    upgrade_and_use(&rolled_by_released_build(Manager::Systemd));
+fn units_start_the_rolled_version() {
+    upgrade_and_use(&rolled_by_previous_release(Manager::Systemd));
 }

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 use super::traffic::{ALL_MODELS, Model};
 use super::{AegisCluster, NEW, OLD};
 use crate::data_loss::assert_output;
-use crate::two_builds::{Build, DatabasePids};
+use crate::upgrade::{Build, DatabasePids};
 
 impl AegisCluster {
     /// Starts a cluster of released daemons, and writes to it.
@@ -38,7 +38,7 @@ impl AegisCluster {
         aegis
     }
 
-    /// Replaces one daemon after the other, each time waiting until the command `check` succeeds.
+    /// Replaces one daemon after the other, and then waits until the command `check` succeeds.
     async fn upgrade_daemons(&mut self, check: &[&str]) {
         let pids = DatabasePids::watch(&self.cluster);
         let are_found = async || pids.seen().iter().all(|pids| pids.len() == 1);
@@ -47,13 +47,11 @@ impl AegisCluster {
         Build::Current.install(self.install_dir.as_ref().unwrap().path());
         for name in self.cluster.names() {
             self.cluster.restart_daemon(&name).await;
+        }
+        for name in self.cluster.names() {
             run_until_success(self, &name, check).await;
         }
         assert_eq!(pids.seen(), before_upgrade, "a database was restarted");
-    }
-
-    async fn finalize(&self) {
-        run_until_success(self, "n1", &["cluster", "finalize", "--yes"]).await;
     }
 
     /// Rolls back without any flag, and reads every record back.
@@ -94,16 +92,7 @@ async fn rollback_keeps_every_record() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
-async fn rollback_keeps_every_record_after_finalize() {
-    let mut upgraded = AegisCluster::upgraded_after_roll(&[]).await;
-    upgraded.finalize().await;
-    write(&mut upgraded, &ALL_MODELS, 2000).await;
-    upgraded.assert_rollback_keeps_data().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a released build: cargo xtask upgrade"]
-async fn upgrade_in_mid_plan_then_finalize_roll_and_rollback() {
+async fn upgrade_in_paused_plan_then_roll_and_rollback() {
     let mut aegis = AegisCluster::with_released_daemons().await;
     let paused = aegis.roll(&["--canary", "1"]).await;
     let paused = String::from_utf8_lossy(&paused.stdout) + String::from_utf8_lossy(&paused.stderr);
@@ -113,7 +102,6 @@ async fn upgrade_in_mid_plan_then_finalize_roll_and_rollback() {
     assert_output(&resumed, 0, &[&format!("n1, n2, n3 on {NEW}")]);
     aegis.assert_nothing_missing("after the first roll").await;
 
-    aegis.finalize().await;
     write(&mut aegis, &ALL_MODELS, 2000).await;
     aegis.assert_rollback_keeps_data().await;
 
@@ -122,20 +110,36 @@ async fn upgrade_in_mid_plan_then_finalize_roll_and_rollback() {
     aegis.assert_rollback_keeps_data().await;
 }
 
-// After `--back-up-data`, a rollback restores the whole directory. These tests therefore write
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn upgrade_in_running_plan_reports_no_loss() {
+    let mut aegis = AegisCluster::with_released_daemons().await;
+    assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
+    let is_updating = async || {
+        let nodes = aegis.cluster.get("/nodes").await;
+        let mut nodes = nodes["nodes"].as_array().unwrap().iter();
+        nodes.any(|node| node["in_hand"] == true)
+    };
+    wait_until(WAIT_TIMEOUT, "a node is being updated", is_updating).await;
+    Build::Current.install(aegis.install_dir.as_ref().unwrap().path());
+    for name in aegis.cluster.names() {
+        aegis.cluster.restart_daemon(&name).await;
+    }
+    run_until_success(&aegis, "n1", &["plan", "list"]).await;
+    let watched = run_cli(&aegis.cluster, "n1", &["watch", "1"]).await;
+    assert_output(&watched, 0, &[&format!("n1, n2, n3 on {NEW}")]);
+    // An unacknowledged loss would fail this check.
+    run_until_success(&aegis, "n1", &["status", "--check"]).await;
+    aegis.assert_nothing_missing("after the roll").await;
+    aegis.assert_rollback_keeps_data().await;
+}
+
+// After `--back-up-data`, a rollback restores the whole directory. This test therefore writes
 // nothing after the roll.
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
 async fn rollback_restores_backed_up_data() {
     let upgraded = AegisCluster::upgraded_after_roll(&["--back-up-data"]).await;
-    upgraded.assert_rollback_keeps_data().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs a released build: cargo xtask upgrade"]
-async fn rollback_restores_backed_up_data_after_finalize() {
-    let upgraded = AegisCluster::upgraded_after_roll(&["--back-up-data"]).await;
-    upgraded.finalize().await;
     upgraded.assert_rollback_keeps_data().await;
 }

@@ -108,9 +108,6 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         others_unverified: false,
         drain_over: false,
         is_plan_irreversible: false,
-        cannot_record_loss: false,
-        can_report_own_fault: true,
-        handles_late_failures: true,
         statements: Default::default(),
         spread: Default::default(),
     };

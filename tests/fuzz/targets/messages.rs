@@ -7,7 +7,6 @@
 use aegis_updates_cluster::state_machine::commands::{AcceptPermit, Command, JoinCluster};
 use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_raft::network::bodies;
 use aegis_updates_server::testing::encode_submission;
@@ -160,7 +159,6 @@ fn peer_seeds() -> Vec<Vec<u8>> {
         bytes(&SampleRequest {
             node,
             sample,
-            supports: Some(Supported::THIS_BUILD),
             wall_ms: Some(1_795_000_000_000),
             ca_rotation_step: None,
             is_in_memory: false,
@@ -191,7 +189,6 @@ fn join_request() -> Vec<u8> {
         owned_by: None,
         joiner,
         csr_pem,
-        supports: Some(Supported::THIS_BUILD),
     })
 }
 

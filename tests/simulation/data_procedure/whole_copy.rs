@@ -9,7 +9,7 @@ use super::*;
 enum Checks {
     Counted,
     Uncountable,
-    /// A plan of cluster version 1 calls only `before_start`.
+    /// A plan without a data policy calls only `before_start`.
     Absent,
 }
 

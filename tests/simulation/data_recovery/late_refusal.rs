@@ -20,7 +20,7 @@ fn before_the_stop() -> World {
         conduct: [(config.releases[0].sha256, conduct)].into(),
         ..DataConfig::default()
     });
-    (config.checks_data, config.strategy.allow_downtime) = (true, true);
+    config.strategy.allow_downtime = true;
     let mut world = World::new(1, config, true);
     world.form();
     world.run();

@@ -70,13 +70,8 @@ impl Model {
             return;
         };
         // `false`: no timed drain has expired.
-        let applied = AppliedState::for_node(
-            node,
-            state.active_plan(),
-            false,
-            state.head.version,
-            state.nodes.values(),
-        );
+        let applied =
+            AppliedState::for_node(node, state.active_plan(), false, state.nodes.values());
         self.send_input(index, Input::AppliedState(applied));
     }
 

@@ -180,7 +180,6 @@ impl Model {
             observe_only: false,
             settings,
             token: None,
-            version: None,
         };
         self.append(admin.clone(), Command::FormCluster(founder));
         // Each other host joins with its own token.

@@ -82,7 +82,7 @@ pub enum Step {
     /// Lets the leader start one automatic plan.
     Decide,
     WaitHours(u64),
-    /// An older backup is from before cluster version 7.
+    /// An older backup does not record the attempted releases.
     BackUp {
         is_older: bool,
     },

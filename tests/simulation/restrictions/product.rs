@@ -12,7 +12,6 @@ use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::{Cluster, Supported};
 use aegis_updates_model::plans::approval::statement;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::spec::Spec;
@@ -226,11 +225,11 @@ impl Product {
     }
 
     fn back_up(&mut self, is_older: bool) {
-        let mut state = self.cluster.state.clone();
-        if is_older {
-            state.head.version = Cluster::SIXTH;
-        }
-        let rows = managed_state::rows(&state).unwrap().into_iter();
+        let rows = match is_older {
+            true => managed_state::rows_without_attempts(&self.cluster.state),
+            false => managed_state::rows(&self.cluster.state),
+        };
+        let rows = rows.unwrap().into_iter();
         let rows = rows.map(|(key, value)| (String::from_utf8(key).unwrap(), value.into()));
         self.backups.push(RestoreState {
             cluster: "lost".to_owned(),
@@ -279,7 +278,6 @@ impl Product {
 
 fn new_cluster(wall_ms: u64) -> TestCluster {
     let mut cluster = TestCluster::with_nodes(NODES.len() as u64);
-    cluster.state.head.version = Supported::THIS_BUILD.newest;
     cluster.wall_ms = wall_ms;
     cluster
 }

@@ -50,9 +50,7 @@ fn wall_time_follows_corrected_clocks_but_not_reset_ones() {
         (TEN_YEARS_MS, -3_600_000, -3_600_000),
         (3_600_000, -TEN_YEARS_MS, 0),
     ] {
-        let mut config = fixed_config(3);
-        // Selects the newest cluster version.
-        config.checks_data = true;
+        let config = fixed_config(3);
         let mut world = form_cluster(1, config);
         run_until_step(&mut world, Step::Restarting);
         for (offset_ms, expected_ms) in [(jump_ms, jump_ms), (corrected_ms, final_ms)] {

@@ -6,7 +6,7 @@ use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_cluster::state_machine::commands::MarkNodeDown;
 use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_model::plans::progress::{self, Step};
-use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
+use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
 use super::{PLAN_TIMEOUT_MS, diagnostics, form_cluster};
@@ -15,10 +15,7 @@ const PLAN: PlanId = PlanId(1);
 
 /// Runs until a second node reaches `status`, then powers its host off and marks it down.
 fn lose_host(hosts: usize, status: &progress::Status, after_completion: bool) -> (World, NodeName) {
-    let mut config = WorldConfig {
-        checks_data: true,
-        ..fixed_config(hosts)
-    };
+    let mut config = fixed_config(hosts);
     config.releases.truncate(1);
     let mut world = form_cluster(1, config);
     let victim = |world: &World| -> Option<(NodeName, MemberId)> {

@@ -71,13 +71,8 @@ fn assert_needs_operator(state: &State) {
     let plan = state.plans.values().next().expect("the plan exists");
     assert_eq!(plan.status, Status::Failed, "{:?}", plan.detail);
     let detail = plan.detail.clone().unwrap_or_default();
-    // The wording depends on the cluster version.
-    let wordings = [
-        "an operator is needed at",
-        "manual intervention is required on",
-    ];
     assert!(
-        wordings.iter().any(|text| detail.contains(text)),
+        detail.contains("manual intervention is required on"),
         "{detail}"
     );
 }

@@ -18,8 +18,6 @@ use super::{
 /// Runs a roll until its first soak, and then dismisses the simulated operator.
 fn soaking(before: u64, after: u64, canary: u32) -> World {
     let mut config = fixed_config(3);
-    // This selects the newest cluster version.
-    config.checks_data = true;
     config.strategy.canary = canary;
     let mut world = form_cluster(1, config);
     set_failing_percent(&mut world, before, after);

@@ -112,8 +112,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "participant-not-awaited",
         "crates/cluster/src/state_machine/approvals.rs",
-        "    if !needs_approval(state, plan) {\n        return Vec::new();",
-        "    if !needs_approval(state, plan) || PLANTED {\n        return Vec::new();",
+        "    if !needs_approval(plan) {\n        return Vec::new();",
+        "    if !needs_approval(plan) || PLANTED {\n        return Vec::new();",
     ),
     // An approval still counts after the approver's token has become invalid.
     patch(
@@ -245,8 +245,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "approvers-dropped-silently",
         "crates/cluster/src/state_machine/commands/cluster/put_scope.rs",
-        "context.record_lifted(state, lifted.unwrap_or_default());",
-        "let mut lifted = lifted.unwrap_or_default();\n        lifted.retain(|it| !PLANTED || !matches!(it, crate::restrictions::Restriction::ScopeApprover { .. }));\n        context.record_lifted(state, lifted);",
+        "context.record_lifted(lifted.unwrap_or_default());",
+        "let mut lifted = lifted.unwrap_or_default();\n        lifted.retain(|it| !PLANTED || !matches!(it, crate::restrictions::Restriction::ScopeApprover { .. }));\n        context.record_lifted(lifted);",
     ),
     // A restore forgets the releases that have had a plan, so a rejected one is rolled automatically.
     patch(

@@ -15,8 +15,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "no-rollback-at-exit",
         "crates/node/src/host_machine/exit_rollback.rs",
-        "let is_possible = is_allowed",
-        "let is_possible = !PLANTED && is_allowed",
+        "let is_possible = has_failed",
+        "let is_possible = !PLANTED && has_failed",
     ),
     // R23: the export of the secrets is deleted when the plan ends, although the node hangs.
     patch(

@@ -29,7 +29,7 @@ pub const LONG_SEARCHES: &str = "test --package aegis-updates-simulation \
     --config=profile.dev.package.aegis-updates-node.opt-level=1 \
     --config=profile.dev.package.aegis-updates-dry-run.opt-level=1 \
     --config=profile.dev.package.aegis-updates-testbed.opt-level=1 \
-    -- --ignored --skip=record_fixture";
+    -- --ignored";
 
 /// `simulation`, `chaos` and `daemon-rounds` run just enough seeds to enable their coverage checks.
 pub const PARTS: &[Part] = &[

@@ -92,10 +92,8 @@ pub const TABLE: &[Selection] = table! {
     "lab upgrade": Release("package-upgrade"), WithLab, e2e "real_aegis::package_upgrade::*";
     "lab systemd --data": Release("systemd"), WithLab, e2e "real_aegis::packaged::*", MANAGER = "systemd";
     "lab pm2 --data": Release("pm2"), WithLab, e2e "real_aegis::packaged::*", MANAGER = "pm2";
-    // `released::UPGRADES` has the builds that each of these starts from.
-    "upgrade": Release("upgrade"), WithAegis, e2e "real_aegis::upgrade::*";
-    "upgrade": Release("upgrade"), WithAegis, e2e "two_builds::*";
-    "upgrade": Release("upgrade"), WithAegis, compat "live_migration::*";
+    // The modules `upgrade` and `real_aegis::upgrade`. The command skips the tests of `lab upgrade`.
+    "upgrade": Release("upgrade"), WithAegis, e2e "*upgrade::*";
     // The part runs these as `LONG_SEARCHES`.
     "": Release("simulation"), Workspace, simulation "*";
 
@@ -140,7 +138,6 @@ pub const TABLE: &[Selection] = table! {
     "fixture --host": Manual, WithLab, e2e "real_aegis::host_files::record_fixture";
     "": Manual, Workspace, api "screenshots::readme";
     "": Manual, Workspace, interfaces "record";
-    "": Manual, Workspace, simulation "stored_text::record::record_fixture";
 
     "": Child, Workspace, crash "syscalls::child_body";
     "": Child, Workspace, e2e "*::isolated_round";

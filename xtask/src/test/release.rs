@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use crate::selection::parts::{Lane, PARTS, Part};
 use crate::shell::{Failure, cargo, log, stream_lines};
-use crate::{databases, executables, lab, lab_setup, packages, released};
+use crate::{databases, executables, lab_setup, packages, released};
 
 struct Outcome {
     name: &'static str,
@@ -73,15 +73,11 @@ fn build_for_lanes(parts: &[&Part]) -> Result<Option<PathBuf>, Failure> {
         databases::ensure_installed()?;
     }
     if parts.iter().any(|part| part.name == "upgrade") {
-        for (commit, ..) in released::UPGRADES {
-            released::build(&build_env, commit)?;
-        }
+        released::build(&build_env, released::PREVIOUS)?;
     }
-    if parts.iter().any(|part| part.name == "package-upgrade") {
-        released::released_package(&build_env, lab::UPGRADED_RELEASE)?;
-    }
-    if parts.iter().any(|part| part.name == "setups") {
-        released::released_package(&build_env, lab::RELEASE_WITHOUT_EXPORT)?;
+    let upgrades_package = |part: &&Part| matches!(part.name, "package-upgrade" | "ansible");
+    if parts.iter().any(upgrades_package) {
+        released::package(&build_env, released::PREVIOUS)?;
     }
     has_lane(Lane::Lab)
         .then(|| lab_setup::package_to_test(&build_env))

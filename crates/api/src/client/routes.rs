@@ -14,8 +14,8 @@ use super::{Client, Error, JournalQuery, LogQuery, PlanQuery, UploadQuery};
 use crate::WriteOutcome;
 use crate::cache::{CachedValue, Invalidate, PutCacheValue, encode_key};
 use crate::cluster::{
-    Cluster, Finalize, Finalized, HoldRequest, Holds, MemberAddressRequest, Members,
-    ReleaseHoldRequest, ReplaceCa, ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
+    Cluster, HoldRequest, Holds, MemberAddressRequest, Members, ReleaseHoldRequest, ReplaceCa,
+    ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
 };
 use crate::epochs::{Advance, Epochs, ReplaceAdmin};
 use crate::journal::{Journal, JournalCursor, JournalVerification, PruneJournal};
@@ -186,7 +186,6 @@ routes! {
     transfer_leader() -> WriteOutcome = post("/cluster/leader", body: TransferLeaderRequest);
     change_settings() -> WriteOutcome = post("/cluster/settings", body: SettingsRequest);
     replace_ca() -> WriteOutcome = post("/cluster/ca", body: ReplaceCa);
-    finalize() -> Finalized = post("/cluster/finalize", body: Finalize);
 
     members() -> Members = get("/cluster/members");
     replace_member() -> WriteOutcome = post("/cluster/replacements", body: ReplaceMemberRequest);
@@ -234,8 +233,6 @@ routes! {
     put_scope(scope) -> WriteOutcome = put("/scopes/{scope}", body: PutScopeRequest);
     edit_scope(scope) -> WriteOutcome = post("/scopes/{scope}/nodes", body: EditScopeRequest);
     remove_scope(scope) -> WriteOutcome = delete("/scopes/{scope}");
-    approve_scope(scope) -> PlanWriteResponse = post("/scopes/{scope}/approvals", body: Approve);
-    roll_back_scope(scope) -> PlanWriteResponse = post_empty("/scopes/{scope}/rollback");
     scope_partitions(scope) -> Partitions = get("/scopes/{scope}/partitions");
     selection_status() -> ScopeResponse = preview("/cluster/scope-status", body: SelectNodes);
 

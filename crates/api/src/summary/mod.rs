@@ -17,6 +17,7 @@ mod verdict;
 use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::advice::quorum::no_quorum;
 use aegis_updates_cluster::advice::wait_reasons::Wait;
+use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use serde::{Deserialize, Serialize};
@@ -24,9 +25,10 @@ use utoipa::ToSchema;
 
 use self::updates::update_to_report;
 use self::verdict::{headline, verdict};
-use crate::member::StateRead;
+use crate::member::{OtherVersion, StateRead};
 use crate::nodes::{Hosts, Node};
 use crate::plan::PlanStatus;
+use crate::split;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Summary {
@@ -34,12 +36,10 @@ pub struct Summary {
     pub verdict: Verdict,
     /// One-line explanation of the verdict.
     pub headline: String,
-    #[serde(default)]
     pub headline_parts: Option<MessageParts>,
     /// Progress of the active plan, or of the first one if several are active.
     pub progress: Option<ProgressSummary>,
     /// The other active plans.
-    #[serde(default)]
     pub beside: Vec<PlanId>,
     pub nodes: Vec<NodeState>,
     /// Conditions that block a plan or need an operator, most urgent first.
@@ -82,19 +82,17 @@ pub struct NodeState {
     /// The node's current activity, as display text.
     pub doing: String,
     /// Whether the node is healthy and in rotation, and in no step of a plan.
-    #[serde(default)]
     pub is_serving: bool,
     /// Whether the present leader has yet to receive the host's first report.
-    #[serde(default)]
     pub awaits_report: bool,
     /// Whether the database is unhealthy or not serving, without a plan's step that explains it.
-    #[serde(default)]
     pub is_failing: bool,
     /// Whether the node is in rotation, as last reported. Null if its daemon is unreachable.
     pub in_balancer: Option<bool>,
     /// Whether an operator has marked the node's host down.
-    #[serde(default)]
     pub marked_down: bool,
+    /// Set while the node's daemon responds with another cluster version, during an upgrade.
+    pub other_version: Option<OtherVersion>,
     pub for_ms: Option<u64>,
     /// Time until the activity ends, in milliseconds. Null if it has no fixed duration.
     pub left_ms: Option<u64>,
@@ -109,35 +107,29 @@ pub struct NewestUpdate {
     pub to: String,
     pub by: String,
     pub detail: Option<String>,
-    #[serde(default)]
     pub detail_parts: Option<MessageParts>,
     /// Milliseconds since the update, or its rollback, ended. Null while it is in progress.
     pub ended_ms_ago: Option<u64>,
     /// The nodes that `rollback` would roll back now.
     pub back: Vec<NodeName>,
     /// Whether the update changed the data irreversibly, so that `rollback` is refused.
-    #[serde(default)]
     pub past_no_return: bool,
     /// Estimated duration of a rollback, in milliseconds.
     pub back_takes_ms: u64,
     /// Why the release that a rollback would restore was revoked. Null if it was not.
-    #[serde(default)]
     pub back_to_revoked: Option<String>,
     /// The nodes in `back` whose data would be restored too. Newer writes are set aside.
     pub gives_up_writes_on: Vec<NodeName>,
     /// The plan that rolled back the update, or is rolling it back.
     pub taken_back_by: Option<PlanId>,
     /// The nodes in `back` that `taken_back_by` does not include, such as those outside a scope.
-    #[serde(default)]
     pub outside_rollback: Vec<NodeName>,
     /// Whether the release is quarantined. It cannot be rolled until it is unquarantined.
     pub in_quarantine: bool,
     /// The SHA-256 to unquarantine, if another build of this version is quarantined. Otherwise null.
-    #[serde(default)]
     #[schema(value_type = Option<String>)]
     pub quarantine_sha256: Option<Digest>,
     /// Whether the update ended as `RolledBack` at its first node, which may never have restarted.
-    #[serde(default)]
     pub stopped_early: bool,
 }
 
@@ -146,7 +138,6 @@ pub struct UnstartedUpdate {
     pub plan: PlanId,
     pub to: String,
     pub why: String,
-    #[serde(default)]
     pub why_parts: Option<MessageParts>,
     pub ended_ms_ago: u64,
 }
@@ -168,10 +159,9 @@ impl Summary {
         // A member that the leader has not added yet knows no voters, so it cannot miss a quorum.
         inputs.has_leader |= state.nodes.is_empty() && inputs.peer_error.is_none();
         if !inputs.has_leader {
-            let unreachable = verdict::voters(state, &inputs).filter(|(_, reachable)| !reachable);
-            let unreachable: Vec<&str> = unreachable.map(|(name, _)| name).collect();
-            inputs.waits = vec![no_quorum(state, &unreachable, inputs.peer_error.as_deref())];
+            inputs.waits = Vec::from_iter(quorum_wait(state, &inputs));
         }
+        split::explain(&inputs.hosts, &mut inputs.waits);
         let nodes: Vec<NodeState> = state
             .nodes
             .values()
@@ -212,4 +202,20 @@ impl Summary {
         let rollback = update.taken_back_by;
         rollback.filter(|rollback| update.back.is_empty() || active == Some(*rollback))
     }
+}
+
+/// Describes the missing quorum. Returns `None` if an unfinished upgrade is its only cause.
+fn quorum_wait(state: &State, inputs: &SummaryInputs) -> Option<Wait> {
+    let unreachable = verdict::voters(state, inputs).filter(|(_, responds)| !responds);
+    let unreachable: Vec<&str> = unreachable.map(|(name, _)| name).collect();
+    // In a split cluster, the error may be that of a host of another version.
+    let is_split = inputs.hosts.values().any(|it| it.other_version.is_some());
+    let why = inputs.peer_error.as_deref().filter(|_| !is_split);
+    let mut wait = no_quorum(state, &unreachable, why);
+    if !split::explains_missing_quorum(state, &inputs.hosts) {
+        return Some(wait);
+    }
+    wait.help
+        .retain(|help| !help.command.starts_with("aegis-updates cluster recover"));
+    (!unreachable.is_empty()).then_some(wait)
 }

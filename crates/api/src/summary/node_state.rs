@@ -7,21 +7,24 @@ use aegis_updates_model::plans::progress;
 use aegis_updates_model::released_text::failing_check;
 
 use super::NodeState;
+use crate::member::OtherVersion;
 use crate::nodes::{Hosts, Node};
 
 const SERVING: &str = "serving";
 const NO_REPORT: &str = "no report yet";
 const UNHEALTHY: &str = "unhealthy";
-const NOT_SERVING: &str = "not serving; daemon unreachable";
+const NOT_SERVING: &str = "not serving";
 
 impl NodeState {
     /// Describes what the node is doing: its plan step if it has one, and otherwise its health.
     pub(super) fn from_node(node: &Node, hosts: &Hosts, state: &State) -> Self {
-        let activity = plan_activity(node, state);
+        let other_version = hosts.get(&node.node).and_then(|host| host.other_version);
+        let activity = plan_activity(node, state).map(|(doing, for_ms)| (doing.to_owned(), for_ms));
+        let has_plan_step = activity.is_some();
         let (doing, for_ms) = activity.unwrap_or_else(|| health_activity(node, hosts, state));
-        let is_failing = match activity {
-            Some(_) => is_unhealthy_before_drain(node, state),
-            None => [UNHEALTHY, NOT_SERVING].contains(&doing),
+        let is_failing = match has_plan_step {
+            true => is_unhealthy_before_drain(node, state),
+            false => doing == UNHEALTHY || doing.starts_with(NOT_SERVING),
         };
         let is_serving = doing == SERVING;
         let awaits_report = doing == NO_REPORT;
@@ -29,7 +32,7 @@ impl NodeState {
         let doing = match failing_soak_check(node, hosts, state) {
             Some(failed_check) => format!("serving, but {failed_check}"),
             None if is_unhealthy_before_drain(node, state) => format!("unhealthy; {doing}"),
-            None => doing.to_owned(),
+            None => doing,
         };
         // An unresponsive database reports no version, so fall back to the version of its binary.
         let installed_version = || version_of(state, node.digest.or(node.installed)?);
@@ -43,6 +46,7 @@ impl NodeState {
             is_failing,
             in_balancer: node.ready.map(|ready| ready && node.drained != Some(true)),
             marked_down: node.marked_down.is_some(),
+            other_version,
             for_ms,
             left_ms,
         }
@@ -139,28 +143,26 @@ fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Optio
 
 /// Describes a node from its health alone, and returns how long it has been in that state. Used
 /// when no plan step applies.
-fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option<u64>) {
+fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (String, Option<u64>) {
     let host = hosts.get(&node.node);
-    let progress = state
-        .active_plan_of(&node.node)
-        .and_then(|plan| plan.nodes.get(&node.node));
-    let was_drained =
-        progress.is_some_and(|progress| progress.out_of_rotation_since_run_ms.is_some());
+    let with_probe = |daemon: &str| match probed_activity(node, hosts, state) {
+        Some(database) => format!("{database}; {daemon}"),
+        None => daemon.to_owned(),
+    };
+    match host.and_then(|host| host.other_version) {
+        Some(OtherVersion::Older) => return (with_probe("daemon is older"), None),
+        Some(OtherVersion::Newer) => return (with_probe("daemon is newer"), None),
+        None => {}
+    }
     let unreachable_for = host.and_then(|host| host.silent_for_ms);
-    // `healthy` is `None` without a recent report from the daemon. `probed` is then the result of
-    // the leader's own probe of the database.
-    match node.healthy {
+    // `healthy` is `None` without a recent report from the daemon.
+    let (doing, for_ms) = match node.healthy {
         None if node.marked_down.is_some() => ("marked down", unreachable_for),
         None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
             (NO_REPORT, None)
         }
         None if host.is_some_and(|host| host.is_connected) => ("no recent report", unreachable_for),
-        None => match host.and_then(|host| host.probed) {
-            Some(true) if was_drained => ("out of rotation; daemon unreachable", unreachable_for),
-            Some(true) => ("serving; daemon unreachable", unreachable_for),
-            Some(false) => (NOT_SERVING, unreachable_for),
-            None => ("daemon unreachable", unreachable_for),
-        },
+        None => return (with_probe("daemon unreachable"), unreachable_for),
         // The leader measures no duration for a probe that gave no verdict.
         Some(false)
             if node.ready == Some(true) && host.is_some_and(|it| it.unhealthy_for_ms.is_none()) =>
@@ -172,5 +174,18 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
             ("out of rotation", None)
         }
         Some(true) => (SERVING, None),
-    }
+    };
+    (doing.to_owned(), for_ms)
+}
+
+/// Describes the database from the leader's own probe, which runs while its daemon sends no reports.
+fn probed_activity(node: &Node, hosts: &Hosts, state: &State) -> Option<&'static str> {
+    let plan = state.active_plan_of(&node.node);
+    let progress = plan.and_then(|plan| plan.nodes.get(&node.node));
+    let was_drained = progress.is_some_and(|it| it.out_of_rotation_since_run_ms.is_some());
+    Some(match hosts.get(&node.node)?.probed? {
+        true if was_drained => "out of rotation",
+        true => SERVING,
+        false => NOT_SERVING,
+    })
 }

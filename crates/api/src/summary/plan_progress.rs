@@ -4,7 +4,6 @@ use aegis_updates_cluster::state_machine::hold_gates;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::view::Remarks;
-use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::estimate::{self, Pace};
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::{balancer_waits, progress};
@@ -16,20 +15,22 @@ fn remarks<'a>(hosts: &'a Hosts, node: &NodeName) -> Option<&'a Remarks> {
     Some(&hosts.get(node)?.sample.as_ref()?.remarks)
 }
 
-fn estimate_ms(plan: &Plan, paces: &[Pace], deadlines: &Deadlines, state: &State) -> u64 {
-    let optional = balancer_waits::optional(plan, state.head.version);
-    estimate::duration(paces, plan.strategy.max_unavailable, deadlines, &optional).0
+fn estimate_ms(plan: &Plan, paces: &[Pace]) -> u64 {
+    let strategy = &plan.strategy;
+    let optional = balancer_waits::optional(plan);
+    estimate::duration(
+        paces,
+        strategy.max_unavailable,
+        &strategy.deadlines,
+        &optional,
+    )
+    .0
 }
 
 /// Estimates how long the rollback of these nodes takes, from what their hosts have reported.
-pub(super) fn estimate_rollback_ms(
-    plan: &Plan,
-    nodes: &[NodeName],
-    state: &State,
-    hosts: &Hosts,
-) -> u64 {
+pub(super) fn estimate_rollback_ms(plan: &Plan, nodes: &[NodeName], hosts: &Hosts) -> u64 {
     let reports = Vec::from_iter(nodes.iter().map(|name| remarks(hosts, name)));
-    let optional = balancer_waits::optional(plan, state.head.version);
+    let optional = balancer_waits::optional(plan);
     estimate::rollback_duration(&reports, &plan.strategy, &optional).0
 }
 
@@ -59,7 +60,7 @@ impl ProgressSummary {
         let initial_estimate = || {
             let pace = |name| remarks(hosts, name).map_or_else(Pace::default, Remarks::pace);
             let paces = Vec::from_iter(plan.nodes.keys().map(pace));
-            let total_ms = estimate_ms(plan, &paces, &plan.strategy.deadlines, state);
+            let total_ms = estimate_ms(plan, &paces);
             let elapsed_ms = first_drain_ms.map_or(0, |first_drain_ms| {
                 state.run_ms().saturating_sub(first_drain_ms)
             });

@@ -116,7 +116,7 @@ impl NewestUpdate {
                 .unwrap_or(plan)
                 .ended_wall_ms
                 .map(|ended| wall_ms.saturating_sub(ended)),
-            back_takes_ms: estimate_rollback_ms(plan, &back, state, hosts),
+            back_takes_ms: estimate_rollback_ms(plan, &back, hosts),
             back,
             // An update that is rolled back while it is active serves as its own rollback plan.
             taken_back_by: taken_back_by

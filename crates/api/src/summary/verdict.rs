@@ -13,6 +13,8 @@ use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::spec::Kind;
 
 use super::{NodeState, ProgressSummary, SummaryInputs, Verdict};
+use crate::member::HostView;
+use crate::split;
 
 /// Chooses the overall verdict. A lost quorum takes precedence, then a wait that needs an operator,
 /// then the active plan.
@@ -68,7 +70,7 @@ fn settling_node(inputs: &SummaryInputs) -> Option<&Wait> {
     })
 }
 
-/// Returns each voter's name, and whether its daemon is reachable. Learners cannot restore a quorum.
+/// Returns each voter's name, and whether its daemon responds. Learners cannot restore a quorum.
 pub(super) fn voters<'a>(
     state: &'a State,
     inputs: &'a SummaryInputs,
@@ -77,7 +79,7 @@ pub(super) fn voters<'a>(
     let voters = nodes.filter(move |node| state.head.membership.voters.contains(&node.member));
     voters.map(move |node| {
         let host = inputs.hosts.get(&node.name);
-        (node.name.as_str(), host.is_some_and(|host| host.reachable))
+        (node.name.as_str(), host.is_some_and(HostView::responds))
     })
 }
 
@@ -91,6 +93,10 @@ pub(super) fn headline(
     let count = nodes.len();
     let reachable = inputs.hosts.values().filter(|host| host.reachable).count();
     match verdict {
+        Verdict::NoQuorum if split::explains_missing_quorum(state, &inputs.hosts) => {
+            let cause = attention_headline(inputs, count);
+            format!("{cause}; this does not stop any database")
+        }
         Verdict::NoQuorum => {
             let count = state.head.membership.voters.len();
             let reachable = voters(state, inputs)

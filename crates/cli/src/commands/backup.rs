@@ -16,7 +16,6 @@ use aegis_updates_cluster::advice::restored_policy::confirm_command;
 use aegis_updates_cluster::state_machine::managed_state::Backup;
 use aegis_updates_model::base::format;
 use aegis_updates_model::base::format::Versioned;
-use aegis_updates_model::base::version;
 use clap::Subcommand;
 use tempfile::NamedTempFile;
 
@@ -123,19 +122,11 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     // If this build cannot read the rows, the daemon decides whether they are valid.
     let contents = Backup::read(&Vec::from_iter(body.rows.iter().map(to_stored))).ok();
     let cluster: Cluster = session.client.cluster().await?;
-    let keeps_attempts = cluster.version >= version::Cluster::SEVENTH;
     let unconfirmed_policy = contents.as_ref().and_then(Backup::unconfirmed_policy);
     if let Some(contents) = &contents {
         let scopes = lifts::fetch_scopes(session).await?;
         let scopes = Vec::from_iter(scopes.iter().map(lifts::stored));
         lifts::warn(&contents.lifted(cluster.settings.as_ref(), scopes.iter()));
-    }
-    if unconfirmed_policy.is_some() && !keeps_attempts {
-        note!(
-            "warning: below cluster version 7, the restored window can roll a release that an \
-             operator had rejected. To prevent that, run `aegis-updates cluster hold --for 1d \
-             --reason restore` first"
-        );
     }
     let taken_at = backup.at.unwrap_or_default();
     let question = format!(
@@ -149,10 +140,7 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
          repository with its update policy. Plans are not restored, so earlier updates cannot be \
          rolled back"
     );
-    if let Some(command) = unconfirmed_policy
-        .and_then(confirm_command)
-        .filter(|_| keeps_attempts)
-    {
+    if let Some(command) = unconfirmed_policy.and_then(confirm_command) {
         note!(
             "warning: automatic rolls wait, because this backup is too old to carry over the \
              rejected releases. Run `aegis-updates release quarantine VERSION --reason REASON` for \

@@ -1,6 +1,5 @@
-//! The `cluster` commands: membership, leadership, settings, the cluster version, CA rotation and
-//! join tokens. Holds (temporary blocks on updates), backups and `can-stop` are dispatched to their
-//! own modules.
+//! The `cluster` commands: membership, leadership, settings, CA rotation and join tokens. Holds
+//! (temporary blocks on updates), backups and `can-stop` are dispatched to their own modules.
 //!
 //! `init`, `join` and `recover` are declared here, but `daemon::command` in the root crate
 //! implements them, because they work on the daemon's local files.
@@ -9,14 +8,13 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_api as api;
 use aegis_updates_api::cluster::{
-    Cluster, Finalize, Finalized, Member, MemberAddressRequest, Members, ProvidedCa, ReplaceCa,
-    ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
+    Cluster, Member, MemberAddressRequest, Members, ProvidedCa, ReplaceCa, ReplaceMemberRequest,
+    SettingsRequest, TransferLeaderRequest,
 };
 use aegis_updates_api::tokens::CreateJoinToken;
 use aegis_updates_cluster::restrictions::lifted_from_settings;
 use aegis_updates_cluster::state_machine::commands as machine;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::version::Supported;
 use clap::{Args, Subcommand};
 
 use super::backup::ArchiveVerb;
@@ -81,8 +79,6 @@ pub enum ClusterVerb {
     Show,
     /// List the members with their roles and addresses
     Members,
-    /// Show the current leader
-    Leader,
     /// Transfer leadership to another member
     Transfer {
         /// Node that becomes the leader
@@ -139,14 +135,6 @@ pub enum ClusterVerb {
         /// Private key of that CA. Every voter stores a copy
         #[arg(long, requires = "ca_certificate", value_name = "FILE")]
         ca_key: Option<PathBuf>,
-    },
-    /// Raise the cluster version permanently
-    ///
-    /// Every member's daemon must support the new version. This cannot be undone.
-    Finalize {
-        /// Cluster version to raise to [default: newest that all members support]
-        #[arg(long, value_name = "VERSION")]
-        to: Option<u32>,
     },
     #[command(flatten)]
     Hold(HoldVerb),
@@ -206,16 +194,13 @@ const CLUSTER: &[Column<Cluster>] = columns![Cluster:
     "cluster" cluster, "version" version, "incarnation" incarnation, "leader" leader, "term" term,
     "voter IDs" voters, "learner IDs" learners, "membership changing" changing, "CA rotation" replacing_ca,
     "active plans" live_plans, "allowed URLs" settings as format_allowed_urls, "required approvals" settings as approvals,
-    "connected to" asked.node, "member role" asked.role, "max supported version" asked.supports.newest,
+    "connected to" asked.node, "member role" asked.role,
     "applied index" asked.applied, "quorum ack age (ms)" asked.quorum_ack_age_ms,
     "plaintext" asked.insecure_plaintext,
 ];
-const LEADER: &[Column<Cluster>] = columns![Cluster:
-    "leader" leader, "term" term,
-];
 const MEMBERS: &[Column<Member>] = columns![Member:
     "NODE" node, "MEMBER" member, "ROLE" role, "LEADER" leads, "PEER" peer, "API" api, "ZONE" zone,
-    "MAX VERSION" supports as format_max_version,
+    "OTHER VERSION" other_version,
 ];
 
 pub(crate) async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResult {
@@ -224,8 +209,7 @@ pub(crate) async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Comma
         ClusterVerb::Init { .. } | ClusterVerb::Join { .. } | ClusterVerb::Recover { .. } => {
             return Err(Failure::usage(crate::session::NEEDS_DAEMON));
         }
-        ClusterVerb::Show => show(session, CLUSTER).await?,
-        ClusterVerb::Leader => show(session, LEADER).await?,
+        ClusterVerb::Show => show(session).await?,
         ClusterVerb::Members => {
             let response: Members = client.members().await?;
             output::print_rows(
@@ -268,15 +252,6 @@ pub(crate) async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Comma
             ca_certificate,
             ca_key,
         } => rotate_ca(session, ca_certificate.zip(ca_key)).await?,
-        ClusterVerb::Finalize { to } => {
-            let message = "Raising the cluster version cannot be undone. Daemons that do not \
-                        support the new version will no longer start.";
-            confirm::by_name(session, message).await?;
-            let version = to.map(aegis_updates_model::base::version::Cluster);
-            let body = Finalize { version };
-            let finalized: Finalized = client.finalize(&body).await?;
-            note!("the cluster version is {}", finalized.version);
-        }
         ClusterVerb::JoinToken { ttl, reusable } => {
             let ttl = ttl.map(|ttl| ttl.to_string());
             let body = CreateJoinToken { ttl, reusable };
@@ -287,9 +262,9 @@ pub(crate) async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> Comma
     Ok(Exit::Reached)
 }
 
-async fn show(session: &Session, columns: &[Column<Cluster>]) -> Result<(), Failure> {
+async fn show(session: &Session) -> Result<(), Failure> {
     let response: Cluster = session.client.cluster().await?;
-    output::print_fields(session.globals.output, &response, &response, columns);
+    output::print_fields(session.globals.output, &response, &response, CLUSTER);
     output::warn_if_stale(response.stale_ms);
     Ok(())
 }
@@ -401,8 +376,4 @@ fn format_allowed_urls(settings: &Option<machine::Settings>) -> String {
 
 fn approvals(settings: &Option<machine::Settings>) -> String {
     output::cell(&settings.as_ref().map(|settings| settings.approvals))
-}
-
-fn format_max_version(supports: &Option<Supported>) -> String {
-    output::cell(&supports.map(|supports| supports.newest))
 }

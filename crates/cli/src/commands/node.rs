@@ -116,7 +116,6 @@ pub enum NodeVerb {
     /// Accept changes made to a node outside aegis-updates
     ///
     /// The binary that is currently installed is then allowed to run.
-    #[command(alias = "clear")]
     Accept {
         /// Node whose changes to accept
         #[arg(value_parser = node_name::as_text)]

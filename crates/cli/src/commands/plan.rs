@@ -12,17 +12,16 @@ use aegis_updates_api::plan::{Direction, Plan, PlanStatus};
 use aegis_updates_api::plans::{Execute, PlanResponse, Plans};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::PlanId;
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
 
 use super::edit::{self, EditArgs};
 use super::preview::preview;
 use super::roll::Release;
-use super::{roll, rollback, status};
+use super::{roll, status};
 use crate::exit::Exit;
 use crate::follow::watch;
-use crate::options::data_policy::{DataArgs, RollbackDataArgs};
+use crate::options::data_policy::DataArgs;
 use crate::output::plan::{print_response, print_write_response};
 use crate::output::{Column, columns};
 use crate::plan_control::{print_outcome, resume};
@@ -99,16 +98,6 @@ pub enum PlanVerb {
     },
     /// Start a pending plan
     Execute(ExecuteArgs),
-    /// Follow a plan until it ends or needs an operator
-    Watch {
-        /// Plan to follow
-        plan: String,
-    },
-    /// Explain what a plan is waiting for and how to unblock it
-    Explain {
-        /// Plan to explain
-        plan: String,
-    },
     /// Pause a plan
     ///
     /// A node in progress is finished or reverted first. No further node is updated until you run
@@ -182,22 +171,6 @@ pub enum PlanVerb {
         #[command(flatten)]
         data: DataArgs,
     },
-    /// Cancel a plan and roll another release to its nodes
-    ///
-    /// The new plan inherits the old plan's nodes and options unless you override them.
-    Supersede {
-        /// Plan to replace
-        plan: PlanId,
-        #[command(flatten)]
-        release: Box<Release>,
-    },
-    /// Roll back a plan, returning each node to its previous release
-    Rollback {
-        /// Plan to roll back
-        plan: String,
-        #[command(flatten)]
-        data: RollbackDataArgs,
-    },
 }
 
 #[derive(Debug, Args)]
@@ -252,8 +225,6 @@ pub(crate) async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandR
         }
         PlanVerb::Approve { plan, key } => approval::approve(session, &plan, &key).await,
         PlanVerb::Execute(args) => execute(session, args).await,
-        PlanVerb::Watch { plan } => watch::watch(session, &plan, PlanStatus::Completed).await,
-        PlanVerb::Explain { plan } => status::explain(session, Some(plan)).await,
         PlanVerb::Pause { plan } => {
             let plan = resolve_id(session, plan).await?;
             let timeout = session.globals.timeout.map(Millis::as_duration);
@@ -298,8 +269,6 @@ pub(crate) async fn run(session: &Session, Verbs::Plan(verb): Verbs) -> CommandR
         PlanVerb::Continue { plan, data } => {
             roll::continue_plan(session, &resolve_id(session, plan).await?, data).await
         }
-        PlanVerb::Supersede { plan, release } => roll::supersede(session, plan, *release).await,
-        PlanVerb::Rollback { plan, data } => rollback::rollback(session, Some(plan), data).await,
     }
 }
 

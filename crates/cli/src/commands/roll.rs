@@ -1,22 +1,20 @@
-//! The `roll` command, which starts a rolling update, and the commands built on it: `scope
-//! cutover`, `plan supersede` and `plan continue`. Also dispatches `restart` and `rollback`.
+//! The `roll` command, which starts a rolling update, and `plan continue`, which repeats one. Also
+//! dispatches `restart` and `rollback`.
 
 use std::path::PathBuf;
 
 use aegis_updates_api::derive_request::{check_can_continue, strategy_json};
 use aegis_updates_api::plans::{CreatePlan, PlanResponse};
-use aegis_updates_model::base::ids::{PlanId, ScopeName};
 use aegis_updates_model::plans::spec::Kind;
 use clap::{Args, Subcommand};
 
 use super::restart::{RestartArgs, restart};
 use super::rollback::{self, RollbackArgs};
-use super::supersede::{check_predecessor, replace_plan};
+use super::supersede::replace_plan;
 use crate::exit::Failure;
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::ReleaseStrategyArgs;
-pub use crate::plan_flow::prompt::previewed;
 use crate::plan_flow::run::update;
 use crate::session::{CommandResult, Session};
 use crate::upload;
@@ -144,33 +142,9 @@ pub(crate) async fn run(session: &Session, verbs: Verbs) -> CommandResult {
 async fn roll(session: &Session, args: RollArgs) -> CommandResult {
     let body = args.release.into_request(session).await?;
     if args.instead {
-        return replace_plan(session, None, body, args.detach).await;
+        return replace_plan(session, body, args.detach).await;
     }
     update(session, body, args.detach).await
-}
-
-/// Runs `scope cutover`, which is equivalent to `roll --scope`.
-pub(crate) async fn roll_scope(
-    session: &Session,
-    scope: ScopeName,
-    mut args: RollArgs,
-) -> CommandResult {
-    args.release.chosen.scope = Some(scope);
-    roll(session, args).await
-}
-
-/// Runs `plan supersede`: cancels a plan and rolls another release. The new plan inherits the nodes
-/// and options that the arguments do not override.
-///
-/// This does not call the supersede route, which some 0.1.0 daemons lack. The route also cannot
-/// pause for confirmation or wait for the old plan to end. Both take their rules from
-/// `derive_request`.
-pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -> CommandResult {
-    let PlanResponse { plan, .. } = session.client.plan(&id).await?;
-    check_predecessor(&plan)?;
-    let body = release.into_request(session).await?.superseding(&plan);
-    // `false`: do not detach.
-    replace_plan(session, Some(&plan), body, false).await
 }
 
 /// Runs `plan continue`: repeats an ended update with the same release and options. Nodes that

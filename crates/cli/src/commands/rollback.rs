@@ -29,7 +29,6 @@ use crate::follow::review::review;
 use crate::follow::watch;
 use crate::options::data_policy::RollbackDataArgs;
 use crate::output::term::note;
-use crate::output::wrap::with_warnings;
 use crate::plan_flow::run::execute_when_approved;
 use crate::session::{CommandResult, Session};
 
@@ -62,7 +61,7 @@ pub(crate) async fn run(session: &Session, args: RollbackArgs) -> CommandResult 
 
 /// Rolls back the given plan, or the newest update. If the newest update is already being rolled
 /// back, follows that rollback instead.
-pub(crate) async fn rollback(
+async fn rollback(
     session: &Session,
     plan_id: Option<String>,
     data: RollbackDataArgs,
@@ -186,7 +185,6 @@ fn previous_versions<'a>(plan: &'a Plan, nodes: &[&str]) -> Vec<&'a str> {
 /// Estimates the rollback of a plan that has ended. Returns `None` if it may have to wait for a host.
 async fn estimate_ms(session: &Session, plan: &Plan, nodes: &[&str]) -> Option<u64> {
     plan.ended_at.as_ref()?;
-    let version = session.client.cluster().await.ok()?.version;
     let all = session.client.nodes().await.ok()?.nodes;
     if all.iter().any(|it| !it.reachable) {
         return None;
@@ -194,7 +192,7 @@ async fn estimate_ms(session: &Session, plan: &Plan, nodes: &[&str]) -> Option<u
     let selected = all.iter().filter(|it| nodes.contains(&it.node.as_str()));
     let reports = Vec::from_iter(selected.map(|it| Some(&it.remarks)));
     let kept = plan.kept_waits.iter().copied().collect();
-    let optional = balancer_waits::optional_under(&plan.strategy, &kept, version);
+    let optional = balancer_waits::optional_under(&plan.strategy, &kept);
     Some(estimate::rollback_duration(&reports, &plan.strategy, &optional).0)
 }
 
@@ -323,8 +321,8 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
             }
             outcome => outcome,
         };
-        // The rollback of an active plan omits nodes that were skipped and, below cluster version 7, those
-        // that started the release outside the plan. A second request, after the plan has ended, includes them.
+        // The rollback of an active plan omits nodes that were skipped. A second request, after the
+        // plan has ended, includes them.
         if matches!(outcome, Ok(Exit::PlanFailed | Exit::Reached)) {
             let (marked_down, others) = remaining_nodes(session, id).await;
             if was_active && !retried && !others.is_empty() {
@@ -405,17 +403,16 @@ async fn remaining_nodes(session: &Session, id: &str) -> (Vec<String>, Vec<Strin
 
 /// Returns the confirmation prompt for rolling back `update`, with warnings. If a rollback is
 /// running or has finished, returns a message that reports this instead.
-///
-/// The function's name is part of the released library API.
-pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
+#[cfg(feature = "testing")]
+pub fn rollback_question(summary: &Summary, update: &NewestUpdate) -> String {
     let question = update_question(summary, update);
     if summary.rollback_plan().is_some() || update.back.is_empty() {
         return question;
     }
-    with_warnings(question, &update_warnings(summary, update))
+    crate::output::wrap::with_warnings(question, &update_warnings(summary, update))
 }
 
-/// Returns `way_back` without its warnings.
+/// Returns the confirmation prompt without its warnings.
 fn update_question(summary: &Summary, update: &NewestUpdate) -> String {
     let (to, from) = (&update.to, &update.from);
     let running_plan = summary.progress.map(|progress| progress.plan);
@@ -492,6 +489,12 @@ fn update_warnings(summary: &Summary, update: &NewestUpdate) -> Vec<String> {
 
 /// Explains why an unreachable host would stall the rollback, and how to proceed without it.
 fn unreachable_host_warning(summary: &Summary, update: &NewestUpdate) -> Option<String> {
+    if let Some(node) = summary.nodes.iter().find(|it| it.other_version.is_some()) {
+        return Some(format!(
+            "{} runs another version of aegis-updates, so the rollback can wait until every host is upgraded",
+            node.node
+        ));
+    }
     // `in_balancer` is unknown while a node's daemon is unreachable.
     let unreachable = summary
         .nodes

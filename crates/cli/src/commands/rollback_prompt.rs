@@ -9,11 +9,9 @@ use aegis_updates_api::plans::{CreatePlan, Preview, RollBack};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::forecast::STRANDED_WRITES;
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::spec::Kind;
-use aegis_updates_model::released_text;
 use tokio::time::timeout;
 
 use crate::confirm;
@@ -56,9 +54,7 @@ impl Prompt<'_> {
             return Ok(None);
         }
         let is_interactive = confirm::is_interactive(session);
-        // Older daemons reject the request's newer fields.
-        let is_current = is_interactive && has_version_7(session).await;
-        request.review = is_current && self.can_wait() && !request.skip_rehearsal;
+        request.review = is_interactive && self.can_wait() && !request.skip_rehearsal;
         if let Some(preview) = self.preview_restart(session, request).await {
             let can_refuse = is_interactive && self.can_wait();
             if can_refuse && let Some(obstacle) = StagingObstacle::find_firewall(&preview) {
@@ -72,7 +68,7 @@ impl Prompt<'_> {
                     "the data checks on {} would refuse this rollback. Nothing was changed",
                     format_names(&Vec::from_iter(losses.keys().copied()))
                 ));
-                let advice = advice(&typed_arguments(), request, &losses, self.nodes, is_current);
+                let advice = advice(&typed_arguments(), request, &losses, self.nodes);
                 note!("{advice}");
                 return Ok(Some(Exit::NeedsOperator));
             }
@@ -81,7 +77,7 @@ impl Prompt<'_> {
         covered.retain(|node| covers(request, node));
         warn_of_consent(&request.accept_loss, &covered);
         let is_broad = !request.accept_loss.is_empty() && request.accept_loss_on.is_none();
-        if is_broad && is_current && covered.len() > 1 {
+        if is_broad && is_interactive && covered.len() > 1 {
             note!("To accept it only on some of them, add `--accept-loss-on NODE`");
         }
         ask(session, self.question, self.warnings)?;
@@ -146,10 +142,7 @@ impl Prompt<'_> {
         if self.update.is_none_or(|it| it.strategy.hard_fork) {
             return;
         }
-        let handover = nodes().find_map(|it| it.handover_warning.as_ref());
-        if let Some(warning) =
-            handover.or_else(|| released_text::handover_warning(&preview.cautions))
-        {
+        if let Some(warning) = nodes().find_map(|it| it.handover_warning.as_ref()) {
             note!("warning: {warning}");
         }
         if nodes().any(|it| it.forecast.strands_writes) {
@@ -177,15 +170,9 @@ fn covers(request: &RollBack, node: &str) -> bool {
     nodes.is_none_or(|nodes| nodes.iter().any(|it| it == node))
 }
 
-/// Returns the typed command with the consent that it lacks. If `can_narrow`, that consent covers only
-/// the refusing nodes and those that the operator has named (R19).
-fn advice(
-    typed: &[String],
-    request: &RollBack,
-    losses: &Losses<'_>,
-    nodes: &[&str],
-    can_narrow: bool,
-) -> String {
+/// Returns the typed command with the consent that it lacks. That consent covers only the refusing
+/// nodes and those that the operator has named.
+fn advice(typed: &[String], request: &RollBack, losses: &Losses<'_>, nodes: &[&str]) -> String {
     let accepted = request.accept_loss.iter().map(String::as_str);
     let models = BTreeSet::from_iter(accepted.chain(losses.values().flatten().copied()));
     let models = Vec::from_iter(models);
@@ -193,7 +180,7 @@ fn advice(
     command += &format!(" --accept-loss {}", shell_quote(&models.join(",")));
     let is_named = |node: &str| request.accept_loss_on.is_some() && covers(request, node);
     let mut covered = nodes.to_vec();
-    covered.retain(|node| !can_narrow || losses.contains_key(node) || is_named(node));
+    covered.retain(|node| losses.contains_key(node) || is_named(node));
     if covered.len() < nodes.len() {
         command += &format!(" --accept-loss-on {}", covered.join(","));
     }
@@ -202,12 +189,6 @@ fn advice(
         models.join(", "),
         format_names(&covered)
     )
-}
-
-/// Returns `false` after an error, which must not prevent a rollback.
-async fn has_version_7(session: &Session) -> bool {
-    let cluster = session.client.cluster().await;
-    cluster.is_ok_and(|it| it.version >= Cluster::SEVENTH)
 }
 
 /// The models for which each refusing node needs consent.
@@ -232,15 +213,15 @@ mod tests {
             ..RollBack::default()
         };
         let losses = Losses::from([("b", vec!["keys"])]);
-        let advise = |can_narrow| advice(&typed, &request, &losses, &["a", "b", "c"], can_narrow);
+        let advise = |nodes| advice(&typed, &request, &losses, nodes);
         assert_eq!(
-            advise(true),
+            advise(&["a", "b", "c"]),
             "To roll back and lose data (keys, sql) on a, b, run:\n  \
              aegis-updates rollback --accept-loss keys,sql --accept-loss-on a,b"
         );
         assert!(
-            advise(false)
-                .ends_with("a, b, c, run:\n  aegis-updates rollback --accept-loss keys,sql")
+            advise(&["a", "b"])
+                .ends_with("a, b, run:\n  aegis-updates rollback --accept-loss keys,sql")
         );
     }
 }

@@ -2,9 +2,7 @@
 //! with its own approvers and rollback setting.
 
 use std::cmp::Reverse;
-use std::path::{Path, PathBuf};
 
-use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_api::scopes::{Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes};
 use aegis_updates_cluster::state_machine::scope_status::{Residency, Transition};
 use aegis_updates_model::base::duration::format_duration;
@@ -13,16 +11,13 @@ use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::scopes::RollbackPreference;
 use clap::Subcommand;
 
-use super::roll::{self, RollArgs};
-use super::{rollback, scope_changes};
+use super::scope_changes;
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
-use crate::options::data_policy::RollbackDataArgs;
 use crate::options::node_name;
 use crate::output;
 use crate::output::term::note;
 use crate::output::{Column, columns, records};
-use crate::plan_flow::approval;
 use crate::session::{CommandResult, Session};
 
 #[derive(Debug, Subcommand)]
@@ -84,34 +79,6 @@ pub enum ScopeVerb {
         #[arg(value_parser = node_name::validated)]
         nodes: Vec<NodeName>,
     },
-    /// Roll a release to a scope's nodes
-    ///
-    /// Use --in-flight to choose what happens to client requests that are in progress.
-    // Reuse the flags of `roll`, but show `--in-flight` and disable `--nodes` and `--scope`.
-    #[command(mut_arg("in_flight", |flag| flag.hide(false)))]
-    #[command(mut_arg("nodes", |flag| flag.hide(true).conflicts_with("name")))]
-    #[command(mut_arg("scope", |flag| flag.hide(true).conflicts_with("name")))]
-    Cutover {
-        /// Name of the scope
-        name: ScopeName,
-        #[command(flatten)]
-        roll: Box<RollArgs>,
-    },
-    /// Approve a scope's pending update by signing it with your key
-    Approve {
-        /// Name of the scope
-        name: ScopeName,
-        /// Your private key, which must match your token's public key
-        #[arg(long, value_name = "FILE")]
-        key: PathBuf,
-    },
-    /// Roll back a scope's newest update
-    Rollback {
-        /// Name of the scope
-        name: ScopeName,
-        #[command(flatten)]
-        data: RollbackDataArgs,
-    },
     /// List the hosts that were unreachable during a scope's newest update
     ///
     /// Also shows how long each host was unreachable, and when the cluster had no quorum.
@@ -149,9 +116,6 @@ pub(crate) async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Command
             output::print_fields(session.globals.output, &scope, &scope, SCOPE);
             output::warn_if_stale(stale_ms);
         }
-        ScopeVerb::Cutover { name, roll } => return roll::roll_scope(session, name, *roll).await,
-        ScopeVerb::Approve { name, key } => return approve(session, &name, &key).await,
-        ScopeVerb::Rollback { name, data } => return roll_back(session, &name, data).await,
         ScopeVerb::Partitions { name } => partitions(session, &name).await?,
         ScopeVerb::Set {
             name,
@@ -177,34 +141,15 @@ pub(crate) async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Command
     Ok(Exit::Reached)
 }
 
-async fn fetch_scope(session: &Session, name: &ScopeName) -> Result<Scope, Failure> {
-    let ScopeResponse { scope, .. } = session.client.scope(name).await?;
-    Ok(scope)
-}
-
-async fn approve(session: &Session, name: &ScopeName, key: &Path) -> CommandResult {
-    let plan = fetch_scope(session, name).await?.pending_update();
-    approval::approve(session, &plan.map_err(Failure::usage)?.to_string(), key).await
-}
-
-/// Rolls back the scope's newest update. Fails if that update also includes nodes outside the
-/// scope.
-async fn roll_back(session: &Session, name: &ScopeName, data: RollbackDataArgs) -> CommandResult {
-    let scope = fetch_scope(session, name).await?;
-    let id = scope.last_executed_update().map_err(Failure::usage)?;
-    let PlanResponse { plan, .. } = session.client.plan(&id).await?;
-    let nodes = plan.nodes.iter().map(|node| &node.node);
-    scope
-        .check_contains_nodes(id, nodes)
-        .map_err(Failure::NotConfirmed)?;
-    rollback::rollback(session, Some(id.to_string()), data).await
-}
-
 /// Prints when hosts were unreachable during the scope's newest update.
 async fn partitions(session: &Session, name: &ScopeName) -> Result<(), Failure> {
-    let id = fetch_scope(session, name).await?.last_executed_update();
-    let id = id.map_err(Failure::usage)?;
     let response: Partitions = session.client.scope_partitions(name).await?;
+    let no_update = || {
+        Failure::usage(format!(
+            "no update has started on the nodes of scope {name}"
+        ))
+    };
+    let id = response.plan.ok_or_else(no_update)?;
     let mut outages = [&response.records[..], &response.quorum_losses].concat();
     outages.sort_by_key(|record| Reverse(record.cursor()));
     match session.globals.output {

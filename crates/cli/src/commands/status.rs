@@ -3,23 +3,19 @@
 use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{Summary, Verdict};
 
-use super::compat;
+use super::status_document;
 use crate::exit::Exit;
 use crate::globals::Format;
 use crate::output;
-use crate::output::status::{explain_plan, print_screen};
+use crate::output::status::{explain_plan, print_screen, reasons};
 use crate::session::{CommandResult, Session};
-
-// The library exposes these items as part of `aegis_updates::cli::status`.
-pub use crate::output::status::{is_coloured, let_in, reasons, screen, sentence};
-pub use crate::output::wrap::{WIDTH, wrapped};
 
 pub(crate) async fn status(session: &Session, check: bool) -> CommandResult {
     let summary: Summary = session.client.summary().await?;
     match session.globals.output {
         Format::Table => print_screen(&summary),
         Format::Name => print_names(summary.nodes.iter().map(|node| node.node.as_str())),
-        format => output::print_document(format, &compat::status(session, &summary).await),
+        format => output::print_document(format, &status_document::status(session, &summary).await),
     }
     Ok(if check && summary.verdict != Verdict::Ok {
         Exit::Refused
@@ -45,7 +41,10 @@ pub(crate) async fn explain(session: &Session, plan_id: Option<String>) -> Comma
             match format {
                 Format::Table => print(&reasons(&summary)),
                 Format::Name => print_names(summary.waits.iter().map(|wait| wait.code.as_str())),
-                _ => output::print_document(format, &compat::explain(session, &summary).await),
+                _ => output::print_document(
+                    format,
+                    &status_document::explain(session, &summary).await,
+                ),
             }
         }
     }

@@ -1,5 +1,5 @@
-//! Replaces one plan with another, for `plan supersede` and `roll --instead`. The old plan is
-//! cancelled only after a preview has shown that the new one can start.
+//! Replaces the active plan with another, for `roll --instead`. The old plan is cancelled only after
+//! a preview has shown that the new one can start.
 
 use aegis_updates_api::client::PlanQuery;
 use aegis_updates_api::derive_request::{CannotSupersede, check_can_supersede, other_conflict};
@@ -17,10 +17,9 @@ use crate::plan_flow::prompt::describe_obstacles;
 use crate::plan_flow::run::{update, will_ask};
 use crate::session::{CommandResult, Session};
 
-/// Cancels `predecessor`, or the active plan if it is `None`, and runs the update in `body`.
+/// Cancels the active plan, and runs the update in `body`.
 pub(super) async fn replace_plan(
     session: &Session,
-    predecessor: Option<&Plan>,
     body: CreatePlan,
     detach: bool,
 ) -> CommandResult {
@@ -37,30 +36,20 @@ pub(super) async fn replace_plan(
             return Ok(refusal.report());
         }
     }
-    if let Some(pending) = predecessor.filter(|plan| plan.status == PlanStatus::Pending) {
-        let id = pending.id;
-        check_successor(session, id, &body).await?;
-        confirm::yes_no(session, &format!("Cancel {id}, which has not started?"))?;
-        session.client.cancel_plan(&id).await?;
-    } else {
-        cancel_active_plan(session, predecessor.map(|plan| plan.id), &body).await?;
-    }
+    cancel_active_plan(session, &body).await?;
     update(session, body, detach).await
 }
 
 /// Checks that `plan` can be superseded.
 ///
-/// Only a drain that has started is rejected. Unlike the HTTP route, the CLI accepts a plan that
-/// has ended or is rolling back, so that an operator can repeat an interrupted command, or roll a
-/// fix without waiting for the rollback.
-pub(super) fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
+/// Only a drain is rejected. Unlike the HTTP route, the CLI accepts a plan that is rolling back, so
+/// that an operator can roll a fix without waiting for the rollback.
+fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
     match check_can_supersede(plan) {
-        Err(why @ CannotSupersede::Drain) if plan.status != PlanStatus::Pending => {
-            Err(Failure::NotConfirmed(format!(
-                "cannot supersede {}: {why}. When the work is finished, run `aegis-updates node undrain NODE`",
-                plan.id
-            )))
-        }
+        Err(why @ CannotSupersede::Drain) => Err(Failure::NotConfirmed(format!(
+            "cannot supersede {}: {why}. When the work is finished, run `aegis-updates node undrain NODE`",
+            plan.id
+        ))),
         _ => Ok(()),
     }
 }
@@ -86,21 +75,17 @@ async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Re
 
 /// Cancels the active plan so that `body` can replace it, and waits until every node in progress is
 /// finished or reverted.
-async fn cancel_active_plan(
-    session: &Session,
-    plan_id: Option<PlanId>,
-    body: &CreatePlan,
-) -> Result<(), Failure> {
+async fn cancel_active_plan(session: &Session, body: &CreatePlan) -> Result<(), Failure> {
     let summary: Summary = session.client.summary().await?;
     let Some(active) = summary.progress else {
         return Ok(());
     };
     // The summary has the progress of one plan, and lists any other active plans separately.
-    if plan_id.is_none() && !summary.beside.is_empty() {
+    if !summary.beside.is_empty() {
         let message = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
         return Err(Failure::usage(message));
     }
-    let id = plan_id.unwrap_or(active.plan);
+    let id = active.plan;
     let PlanResponse { plan, .. } = session.client.plan(&id).await?;
     check_predecessor(&plan)?;
     check_successor(session, id, body).await?;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
+use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 use aegis_updates_api::summary::{NodeState, Summary, Verdict};
 use aegis_updates_cluster::advice::wait::Wait;
 use aegis_updates_cluster::advice::wait_reasons::{ROLLBACK_FAILED, UNIT_NOT_RELOADED};
@@ -20,7 +20,8 @@ use crate::output::wrap::{WIDTH, keep_first_log, wrapped};
 
 /// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
 /// roll it back.
-pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let id = plan.id;
     if plan.is_drained() {
         return drained_report(plan);
@@ -211,7 +212,7 @@ fn drained_report(plan: &Plan) -> Vec<String> {
     } else {
         "not healthy"
     };
-    let outlooks = plan.nodes.iter().filter_map(PlanNode::effective_outlook);
+    let outlooks = plan.nodes.iter().filter_map(|node| node.outlook);
     let advice = reboot_advice(outlooks.max());
     let headline = format!("{names} is drained and its database is {database}. {advice}");
     let mut lines = wrapped(&headline, WIDTH, "");
@@ -223,8 +224,7 @@ fn drained_report(plan: &Plan) -> Vec<String> {
     lines
 }
 
-/// Recommends a reboot only if the host confirmed an export and named no loss. A daemon of an
-/// earlier release reports neither.
+/// Recommends a reboot only if the host confirmed an export and named no loss.
 fn reboot_advice(outlook: Option<Outlook>) -> &'static str {
     match outlook {
         Some(Outlook::RebootMayLoseData) => "A reboot can still lose data.",

@@ -6,34 +6,21 @@
 
 use std::io::{Write as _, stderr, stdin};
 
-use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::CreatePlan;
-use aegis_updates_model::base::version;
 use aegis_updates_model::plans::spec::Kind;
 use tokio::sync::oneshot;
 
 use super::findings::{awaits_review, fetch};
 use super::watch;
 use crate::confirm::is_interactive;
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::term::{note, remark};
 use crate::session::{CommandResult, Session};
 
-/// Returns whether this plan can pause for a question after its rehearsal. Warns if only the
-/// cluster version prevents that.
-pub(crate) async fn can_review(session: &Session, body: &CreatePlan) -> Result<bool, Failure> {
-    if !is_interactive(session) || body.kind == Kind::Drain || body.skip_rehearsal {
-        return Ok(false);
-    }
-    let cluster: Cluster = session.client.cluster().await?;
-    let is_supported = cluster.version >= version::Cluster::THIRD;
-    if !is_supported && body.kind == Kind::Update {
-        note!(
-            "warning: below cluster version 3, a roll continues even if a rollback would lose data. To check first, replace `roll` with `plan preview --rehearse`"
-        );
-    }
-    Ok(is_supported)
+/// Returns whether this plan can pause for a question after its rehearsal.
+pub(crate) fn can_review(session: &Session, body: &CreatePlan) -> bool {
+    is_interactive(session) && body.kind != Kind::Drain && !body.skip_rehearsal
 }
 
 /// Follows a plan to its end, and asks the operator if it pauses for a review.

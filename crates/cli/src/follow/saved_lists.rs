@@ -26,7 +26,7 @@ pub(super) async fn await_restored(session: &Session, plan: &Plan) {
     loop {
         if let Ok(response) = session.client.nodes().await {
             let nodes = response.nodes.into_iter();
-            let edited = nodes.filter(|it| it.remarks.has_saved_list_edit == Some(true));
+            let edited = nodes.filter(|it| it.remarks.has_saved_list_edit);
             pending = edited.map(|it| it.node).collect();
         }
         if pending.is_empty() {

@@ -10,7 +10,7 @@ use aegis_updates_model::plans::findings::{FindingKind, LOGINS, NodeFinding};
 use crate::options::data_policy::notes;
 
 fn kinds(node: &PlanNode) -> impl Iterator<Item = FindingKind> {
-    node.effective_findings().into_iter().map(|it| it.kind)
+    node.findings.iter().map(|it| it.kind.clone())
 }
 
 /// Returns what a restart forgets on any node.
@@ -36,7 +36,7 @@ pub(super) fn notable(
     };
     let mut rest = plan.clone();
     for node in &mut rest.nodes {
-        let mut findings = node.effective_findings();
+        let mut findings = node.findings.clone();
         findings.retain(|it| !(is_shown(node, it) || is_brief && it.kind.is_routine()));
         node.data_notes = findings.into_iter().map(text_of).collect();
     }

@@ -275,7 +275,7 @@ async fn settled_summary(
     timeout_at: Option<Instant>,
 ) -> Option<Summary> {
     let mut nodes = plan.nodes.iter();
-    let falls_back = nodes.any(|node| node.effective_outlook() == Some(Outlook::FallsBack));
+    let falls_back = nodes.any(|node| node.outlook == Some(Outlook::FallsBack));
     let deadline = if receipt::is_ended_drain(plan) {
         timeout_at.unwrap_or_else(|| Instant::now() + RETURN_TIMEOUT)
     } else if falls_back {
@@ -292,7 +292,6 @@ async fn settled_summary(
             remark("warning: cannot check whether a node lost data. Run `aegis-updates status`");
             return None;
         };
-        // Below cluster version 3, a pending loss disappears without a record.
         warn_of_losses(plan, &summary, &mut warned);
         let is_behind = summary.waits.iter().any(|wait| {
             concerns(wait, plan)
@@ -371,7 +370,8 @@ async fn plan_response(session: &Session, id: &str) -> Result<PlanResponse, Erro
 /// Formats a plan's journal records as progress lines, omitting consecutive duplicates. Quoted logs
 /// are left to the final report.
 #[derive(Default)]
-pub struct Teller {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) struct Teller {
     previous: Option<String>,
     /// The last node failure that was printed. The plan's records repeat it.
     failure: Option<String>,
@@ -383,7 +383,8 @@ pub struct Teller {
 impl Teller {
     /// Returns the line for a record, or `None` if the record is irrelevant or repeats the previous
     /// line. Repeats occur when a paused plan resumes.
-    pub fn tell(&mut self, record: &Record) -> Option<String> {
+    #[cfg_attr(feature = "testing", visibility::make(pub))]
+    pub(crate) fn tell(&mut self, record: &Record) -> Option<String> {
         let fact = record.fact.to_fact().filter(is_relevant)?;
         if self.is_hard_fork && matches!(fact, Fact::HandoffFailed { target: None, .. }) {
             return None;

@@ -18,6 +18,7 @@ const EXAMPLES: &[&str] = &[
     "restart --nodes db2",
     "restart --nodes db2 --restore-copy c-3 --accept-loss documents",
     "version",
+    "upgrade status",
     "adopt --set-up",
     "adopt",
     "adopt --port 9091 --name db1",

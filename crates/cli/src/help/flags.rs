@@ -65,6 +65,7 @@ const READ_ONLY: &[&str] = &[
     "status",
     "token list",
     "token whoami",
+    "upgrade",
     "version",
     "watch",
 ];
@@ -74,7 +75,6 @@ const CONFIRMING: &[&str] = &[
     "admin sign",
     "adopt",
     "cluster demote",
-    "cluster finalize",
     "cluster recover",
     "cluster remove",
     "cluster replace",

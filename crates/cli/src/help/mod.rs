@@ -1,7 +1,6 @@
 //! Lays out the help: groups the top-level commands, adds examples, and hides what a command ignores.
 //!
-//! The grammar and the descriptions come from the `clap` types. Nothing here changes what the parser accepts, because
-//! released flags and commands must keep working even when the help no longer shows them.
+//! The grammar and the descriptions come from the `clap` types. Nothing here changes what the parser accepts.
 
 mod examples;
 mod flags;
@@ -24,7 +23,7 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
     ),
     (
         "Manage plans, nodes and releases",
-        &["plan", "node", "release", "version", "journal"],
+        &["plan", "upgrade", "node", "release", "version", "journal"],
     ),
     (
         "Set up a host",
@@ -37,20 +36,6 @@ pub(crate) const GROUPS: &[(&str, &[&str])] = &[
             "cluster", "token", "scope", "policy", "snapshot", "cache", "admin", "epoch",
         ],
     ),
-];
-
-/// Released commands that duplicate another one, each with the documented way to do the same.
-#[cfg_attr(feature = "testing", visibility::make(pub))]
-pub(crate) const DUPLICATES: &[(&str, &str)] = &[
-    ("cluster leader", "cluster show"),
-    ("plan explain", "explain [PLAN]"),
-    ("plan rollback", "rollback [PLAN]"),
-    ("plan supersede", "roll VERSION --instead"),
-    ("plan watch", "watch [PLAN]"),
-    ("scope approve", "plan approve PLAN"),
-    ("scope cutover", "roll VERSION --scope NAME"),
-    ("scope rollback", "rollback PLAN"),
-    ("upgrade", "status"),
 ];
 
 /// Which flags the help lists.
@@ -101,11 +86,7 @@ fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> C
         })
         .mut_subcommands(|child| lay_out(child, path, globals, detail));
     let examples = examples::for_command(path);
-    if let Some((_, replacement)) = DUPLICATES.iter().find(|(name, _)| *name == path) {
-        let note =
-            format!("This command remains for compatibility. Use `aegis-updates {replacement}`.");
-        command = command.hide(true).after_help(note);
-    } else if !examples.is_empty() {
+    if !examples.is_empty() {
         let mut text = heading(&command, "Examples");
         for example in examples {
             let _ = write!(text, "\n  {}", examples::command_line(example));
@@ -186,8 +167,7 @@ mod tests {
     #[test]
     fn tables_name_only_existing_commands() {
         let root = Cli::command();
-        let duplicates = DUPLICATES.iter().map(|(path, _)| *path);
-        for path in duplicates.chain(flags::paths()) {
+        for path in flags::paths() {
             let mut words = path.split(' ');
             let subcommand = words.try_fold(&root, |command, word| command.find_subcommand(word));
             assert!(subcommand.is_some(), "{path}");
@@ -207,10 +187,8 @@ mod tests {
     }
 
     #[test]
-    fn hidden_commands_and_flags_still_parse() {
-        assert!(!help("plan --help").contains("supersede"));
+    fn hidden_flags_still_parse() {
         for words in [
-            "plan supersede p-1 1.2.0",
             "node drain db1 --canary 1",
             "--yes status",
             "doctor --reason x",

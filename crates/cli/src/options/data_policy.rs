@@ -43,7 +43,7 @@ impl DataArgs {
 }
 
 #[derive(Debug, Clone, Default, Args)]
-pub struct RollbackDataArgs {
+pub(crate) struct RollbackDataArgs {
     #[command(flatten)]
     data: DataArgs,
     /// Apply --accept-loss only to these nodes, separated by commas
@@ -61,7 +61,7 @@ pub struct RollbackDataArgs {
 
 impl RollbackDataArgs {
     /// Builds a request to roll back all of a plan's nodes with these flags.
-    pub fn into_rollback_request(self) -> RollBack {
+    pub(crate) fn into_rollback_request(self) -> RollBack {
         let names = |nodes: Vec<NodeName>| nodes.iter().map(NodeName::to_string).collect();
         RollBack {
             accept_loss: self.data.accept_loss,

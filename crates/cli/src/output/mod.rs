@@ -5,7 +5,7 @@ pub(crate) mod plan;
 pub mod records;
 pub(crate) mod repeats;
 pub mod report;
-pub(crate) mod status;
+pub mod status;
 pub mod term;
 pub(crate) mod wrap;
 

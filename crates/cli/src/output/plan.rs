@@ -96,7 +96,9 @@ pub(crate) fn print_write_response(session: &Session, response: &PlanWriteRespon
     const ID: &[Column<PlanId>] = &[("plan", |id| output::cell(id))];
     match &response.plan {
         PlanRef::Whole(plan) => print(session, response, plan),
-        PlanRef::Named { id } => output::print_fields(session.globals.output, response, id, ID),
+        PlanRef::Named(plan) => {
+            output::print_fields(session.globals.output, response, &plan.id, ID)
+        }
     }
 }
 

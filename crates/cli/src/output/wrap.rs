@@ -9,7 +9,8 @@ const LOG_MARGIN: &str = "│ ";
 /// text quotes follows on lines of its own.
 ///
 /// Text in backticks is never split, so that a command can be copied.
-pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
     let (cause, log) = split_log(text);
     let mut lines = wrap_words(&cause, width, indent);
     let margin = format!("{indent}{LOG_MARGIN}");
@@ -77,4 +78,4 @@ fn wrap_words(text: &str, width: usize, indent: &str) -> Vec<String> {
 
 /// The column at which text is wrapped. Most terminals are at least this wide, and longer lines are
 /// hard to read.
-pub const WIDTH: usize = 100;
+pub(crate) const WIDTH: usize = 100;

@@ -22,7 +22,8 @@ pub(crate) fn is_up_to_date(preview: &Preview) -> bool {
 
 /// Describes the roll to version `to` for the confirmation prompt, or returns the reasons that it
 /// cannot start.
-pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
     let blockers = blocking_reasons(preview);
     if !blockers.is_empty() {
         return Err(format!(
@@ -144,7 +145,7 @@ pub(crate) fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) 
         }
     }
     let mut nodes = preview.waves.iter().flatten();
-    if nodes.any(|node| node.has_origin_error()) {
+    if nodes.any(|node| node.origin_failed == Some(true)) {
         reasons.push(
             "if the hosts cannot reach the server, upload the release with `aegis-updates roll VERSION --file FILE`, or import \
              signed releases with `aegis-updates release archive import ARCHIVE`"

@@ -12,7 +12,6 @@ use aegis_updates_api::plans::{
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_model::plans::spec::Kind;
-use aegis_updates_model::released_text;
 
 use super::approval;
 use super::forecast::{KnownRefusal, warn_of_consent};
@@ -76,12 +75,7 @@ pub(crate) async fn run_plan(
     note!("{description}");
     findings::PREVIEWED.get_or_init(|| preview.cautions.clone());
     if is_up_to_date(&preview) {
-        let is_reused = |by: &&str| {
-            preview
-                .release_reused
-                .unwrap_or_else(|| released_text::is_release_reused(by))
-        };
-        if let Some(by) = preview.selected_by.as_deref().filter(is_reused) {
+        if let (Some(by), Some(true)) = (&preview.selected_by, preview.release_reused) {
             note!(
                 "the file from {by} was reused without checking for a newer build. To roll a new build of this version, add `--url URL` or `--file FILE`"
             );
@@ -89,7 +83,7 @@ pub(crate) async fn run_plan(
         output::print_for_programs(session.globals.output, &preview);
         return Ok(Exit::Reached);
     }
-    body.review = !detach && review::can_review(session, &body).await?;
+    body.review = !detach && review::can_review(session, &body);
     let nodes = preview
         .waves
         .iter()
@@ -174,7 +168,7 @@ pub(crate) async fn create_and_execute(
         plan_id: id.clone(),
         revision: match &created.plan {
             PlanRef::Whole(plan) => Some(plan.revision),
-            PlanRef::Named { .. } => None,
+            PlanRef::Named(_) => None,
         },
         basis: preview.basis,
     };

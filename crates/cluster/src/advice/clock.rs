@@ -3,7 +3,6 @@
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::limits::CLOCK_SKEW_MAX;
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::view::ClusterView;
 
 use super::wait::{Wait, WaitKind};
@@ -42,11 +41,5 @@ pub(super) fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
             format!("on {hosts}, if the time there is wrong"),
             "timedatectl set-ntp true",
         );
-    if state.head.version >= Cluster::SEVENTH {
-        return Some(wait);
-    }
-    Some(wait.help(
-        "if the hosts' clocks are right, to let the cluster's clock go back",
-        "aegis-updates cluster finalize",
-    ))
+    Some(wait)
 }

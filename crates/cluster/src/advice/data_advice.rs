@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::CopyId;
 use aegis_updates_model::data::status::{DataStatus, LossCause, LostData};
 use aegis_updates_model::fleet::node::Node;
@@ -48,7 +47,8 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
     let lost = nodes().filter_map(|node| lost_wait(state, view, node));
     waits.splice(0..0, missing.into_iter().chain(lost));
     for name in state.nodes.keys() {
-        if let Some(cause) = sample(view, name).and_then(|it| it.remarks.describe_fence())
+        if let Some(cause) = sample(view, name).and_then(|it| it.remarks.fence_cause)
+            && let cause = cause.to_string()
             && !waits
                 .iter()
                 .filter(|it| it.kind != WaitKind::Passing)
@@ -315,11 +315,8 @@ pub(crate) fn add_rollback_flags(state: &State, view: &ClusterView, waits: &mut 
         flags += " --skip-rehearsal";
         cost += ", without a rehearsal";
     }
-    let names_login = |wait: &Wait| released_text::needs_login(&wait.detail);
     let needs_login = statuses.iter().any(|(_, data)| {
-        let reported = data.rollback_needs_login;
-        data.rollback_loses.contains("vault")
-            && reported.unwrap_or_else(|| waits.iter().any(names_login))
+        data.rollback_loses.contains("vault") && data.rollback_needs_login == Some(true)
     });
     let loses_data = models().next().is_some();
     if loses_data {
@@ -328,18 +325,13 @@ pub(crate) fn add_rollback_flags(state: &State, view: &ClusterView, waits: &mut 
             .filter(|(_, it)| !it.rollback_loses.is_empty());
         let nodes: Vec<&str> = nodes.map(|(name, _)| name.as_str()).collect();
         // Without a rehearsal, no host can tell what it must restore, so all restore the named models.
-        let can_narrow = state.head.version >= Cluster::SEVENTH && !is_unrehearsed;
-        let narrowing = match can_narrow && nodes.len() < state.nodes.len() {
+        let narrowing = match !is_unrehearsed && nodes.len() < state.nodes.len() {
             true => format!(" --accept-loss-on {}", nodes.join(",")),
             false => String::new(),
         };
-        let nodes = match (is_unrehearsed, can_narrow) {
-            (true, _) => "every node".to_owned(),
-            (false, true) => nodes.join(", "),
-            (false, false) => format!(
-                "{} and any other node that cannot keep them",
-                nodes.join(", ")
-            ),
+        let nodes = match is_unrehearsed {
+            true => "every node".to_owned(),
+            false => nodes.join(", "),
         };
         let is_emptied = |model: &&String| {
             needs_login && *model == "vault"

@@ -3,7 +3,6 @@
 //! its installed binary.
 
 use aegis_updates_model::base::quorum_math::majority;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::{ClusterView, Host};
 use aegis_updates_model::plans::strategy::Strategy;
@@ -47,8 +46,7 @@ fn has_drift(state: &State, names: Option<&[String]>) -> bool {
     })
 }
 
-/// Returns whether the cluster accepts an update or a restart with these flags. Below cluster
-/// version 3, it does not if the nodes without a slot are too few to form a majority of the voters.
+/// Returns whether the cluster accepts an update or a restart with these flags.
 pub(crate) fn can_start_plan(state: &State, view: &ClusterView) -> bool {
     check_budget(state, &strategy(state, view)).is_ok()
 }
@@ -64,7 +62,7 @@ fn strategy(state: &State, view: &ClusterView) -> Strategy {
     let is_degraded = available < majority(node_count);
     let slot_holders = state.nodes.values().filter(|node| node.slot.is_some());
     // The nodes that are out may depend on each other, for a quorum or for a slot.
-    let max_unavailable = if is_degraded && state.head.version >= Cluster::THIRD {
+    let max_unavailable = if is_degraded {
         node_count - available
     } else {
         slot_holders.count()

@@ -2,7 +2,6 @@
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::RECONNECT_GRACE;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::{MarkedDown, Node};
 use aegis_updates_model::fleet::view::{ClusterView, Host, Sample};
 
@@ -89,9 +88,6 @@ pub(crate) fn withhold_early_removal(state: &State, view: &ClusterView, waits: &
 
 /// Offers `node mark-down` wherever a wait offers to remove a lost host, if it would be accepted.
 pub(crate) fn suggest_mark_down(state: &State, view: &ClusterView, waits: &mut [Wait]) {
-    if state.head.version < Cluster::SECOND {
-        return;
-    }
     let markable_node = |help: &Help| {
         let Some(Remedy::RemoveNode(name)) = &help.remedy else {
             return None;

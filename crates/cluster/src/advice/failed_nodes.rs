@@ -31,7 +31,7 @@ pub(super) fn waits<'a>(state: &'a State, view: &'a ClusterView) -> impl Iterato
 /// A node that lacks data has a wait of its own.
 fn is_failing(sample: &Sample) -> bool {
     let is_unhealthy = !sample.healthy && !sample.is_health_unknown;
-    let awaits_exit = sample.remarks.rolls_back_at_exit == Some(true);
+    let awaits_exit = sample.remarks.rolls_back_at_exit;
     (is_unhealthy || awaits_exit) && sample.remarks.data.missing.is_empty()
 }
 
@@ -96,7 +96,7 @@ fn after_plan(state: &State, node: &Node, sample: &Sample) -> Option<Wait> {
         return None;
     }
     let mut wait = describe(plan, node, progress, sample, &why)?;
-    if sample.remarks.rolls_back_at_exit == Some(true) {
+    if sample.remarks.rolls_back_at_exit {
         wait = wait.then(
             "its host rolls it back when the process next exits, which loses that data anyway",
         );
@@ -114,7 +114,7 @@ fn describe(
     let name = &node.name;
     let version = plan.target_of(name)?.version;
     let failure = match (sample.remarks.crashes, &progress.status) {
-        (Some(count @ 1..), _) => format!("has crashed {} on {version}", format_times(count)),
+        (count @ 1.., _) => format!("has crashed {} on {version}", format_times(count)),
         (_, progress::Status::Failed { detail, .. }) => {
             format!("has failed on {version} ({detail})")
         }

@@ -8,7 +8,6 @@ use aegis_updates_model::plans::plan::{self, Plan};
 use aegis_updates_model::plans::progress::{Progress, Status, Step};
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::plans::strategy::{OnNodeFailure, OnUnreachable};
-use aegis_updates_model::released_text;
 
 use super::paused::can_continue_without;
 use super::wait_reasons::{self, Wait};
@@ -23,12 +22,6 @@ const EXTENDED_VERIFY_MIN: Millis = Millis::seconds(600);
 /// Most databases respond within this time after they start.
 const TYPICAL_START: Millis = Millis::seconds(10);
 
-fn has_crashed(sample: &Sample) -> bool {
-    let reason = sample.remarks.unhealthy_reason.as_deref();
-    let reported = sample.remarks.has_crashed;
-    reported.unwrap_or_else(|| reason.is_some_and(released_text::has_crashed))
-}
-
 /// Returns why the database is unhealthy, unless that is normal `for_ms` into `step`. Every update
 /// stops the database, so only a crash or a slow step deserves a warning.
 fn unexpected_health_error(
@@ -41,7 +34,7 @@ fn unexpected_health_error(
     // A host reports a new step at once, but its health only every second.
     let is_outdated = sample.step.is_some() && sample.step < step;
     let half_timeout_ms = timeout.map_or(u64::MAX, |timeout| timeout.0 / 2);
-    let has_crashed = has_crashed(sample);
+    let has_crashed = sample.remarks.has_crashed;
     let is_normal = match step {
         Some(Step::Rejoining | Step::Soaking) => false,
         Some(Step::Verifying) => !has_crashed && for_ms < half_timeout_ms.min(TYPICAL_START.0),
@@ -138,7 +131,7 @@ pub(crate) fn host_working_wait(
     let wait = wait.then(next).within(left_ms);
     match step {
         // More time does not help a database that crashes.
-        Some(step @ (Step::Verifying | Step::Rejoining)) if !has_crashed(sample) => {
+        Some(step @ (Step::Verifying | Step::Rejoining)) if !sample.remarks.has_crashed => {
             let flag = if step == Step::Verifying {
                 "--verify-deadline"
             } else {

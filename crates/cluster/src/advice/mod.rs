@@ -31,5 +31,6 @@ pub mod restored_policy;
 pub mod restores;
 mod scopes;
 mod unreadable_data;
+pub mod upgrade;
 pub mod wait;
 pub mod wait_reasons;

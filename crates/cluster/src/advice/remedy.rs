@@ -58,7 +58,7 @@ impl Remedy {
                 Self::Resume { plan, .. } => Some(plan),
                 _ => None,
             },
-            rolls_back: Some(matches!(self, Self::Rollback(_) | Self::Restore(_))),
+            rolls_back: matches!(self, Self::Rollback(_) | Self::Restore(_)),
             remedy: Some(self),
         }
     }

@@ -2,7 +2,6 @@
 //! `advice::wait_reasons` builds the individual ones.
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::released_text::{is_rollback_command, resumed_plan};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -62,9 +61,8 @@ pub struct Help {
     /// The plan that the command resumes, if any.
     #[serde(default)]
     pub resumes: Option<PlanId>,
-    /// Whether the command requests a rollback. Null from an older daemon.
-    #[serde(default)]
-    pub rolls_back: Option<bool>,
+    /// Whether the command requests a rollback.
+    pub rolls_back: bool,
     /// `None` if no other advice depends on the command, and after deserialization.
     #[serde(skip)]
     pub(crate) remedy: Option<Remedy>,
@@ -83,7 +81,7 @@ impl Help {
             when: when.into(),
             command: command.into(),
             resumes: None,
-            rolls_back: Some(false),
+            rolls_back: false,
             remedy: None,
         }
     }
@@ -139,13 +137,9 @@ impl Wait {
         Self::new(WaitKind::Offer, code, Some(subject.to_string()), detail)
     }
 
-    /// Splits the finished `detail`, and sets the fields that an older leader does not send.
+    /// Splits the finished `detail` into its parts.
     pub fn complete(&mut self) {
         self.detail_parts = MessageParts::of(&self.detail);
-        for help in self.help.iter_mut().filter(|it| it.rolls_back.is_none()) {
-            help.resumes = resumed_plan(&help.command);
-            help.rolls_back = Some(is_rollback_command(&help.command));
-        }
     }
 
     /// Returns whether the condition is a safety check that blocks a plan.
@@ -220,32 +214,5 @@ impl Wait {
             format!("if the host of {node} is permanently lost"),
             Remedy::RemoveNode(node.clone()),
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn suggestions_of_an_older_leader_get_the_same_types() {
-        let typed = |help: &Help| (help.resumes, help.rolls_back);
-        let plan = PlanId(7);
-        for remedy in [
-            Remedy::Rollback(None),
-            Remedy::Restore(plan),
-            Remedy::Resume {
-                plan,
-                is_forward: true,
-            },
-            Remedy::RollFixed,
-        ] {
-            let help = remedy.help("now");
-            let released = serde_json::json!({ "when": help.when, "command": help.command });
-            let mut wait = Wait::offer("paused", &plan, "");
-            wait.help.push(serde_json::from_value(released).unwrap());
-            wait.complete();
-            assert_eq!(typed(&wait.help[0]), typed(&help), "{}", help.command);
-        }
     }
 }

@@ -33,7 +33,7 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     blocked.extend(gates::for_update(state, &fresh_health(view), plan, node));
     // Waiting for the window to open does not help if it is too short.
     if let Some(closed) = blocked.iter_mut().find(|it| it.gate == Gate::Window)
-        && let Err(too_short) = window::check_length(state, view, plan)
+        && let Err(too_short) = window::check_length(view, plan)
     {
         *closed = too_short;
     }
@@ -233,7 +233,7 @@ fn others_unsealed(
     }
     let is_sealed = |node: &Node| {
         let sample = view.fresh_sample(&node.name);
-        sample.is_some_and(|it| it.remarks.awaits_unsealing())
+        sample.is_some_and(|it| it.remarks.awaits_unsealing)
     };
     let mut nodes = state.nodes.values();
     match nodes.find(|it| is_sealed(it) && !replication::is_excluded(plan, it)) {

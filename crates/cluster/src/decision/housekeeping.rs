@@ -9,7 +9,6 @@ use aegis_updates_model::base::duration::{Millis, format_duration};
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
 use aegis_updates_model::base::shared::sorted_lookup;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::{Goal, PermitKind};
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::{ClusterView, Host};
@@ -247,13 +246,12 @@ pub(crate) fn record_reachability(state: &State, view: &ClusterView) -> Option<C
             let is_lost = !is_reachable && host.unreachable_for > ISOLATED_AFTER;
             let is_recorded = progress.unreachable_since_run_ms.is_some();
             let has_changed = if is_recorded { is_reachable } else { is_lost };
-            let is_timed = !is_reachable && state.head.version >= Cluster::SEVENTH;
             has_changed.then(|| {
                 Command::RecordUnreachable(RecordUnreachable {
                     plan: plan.id,
                     node: node.clone(),
                     is_reachable,
-                    unreachable_for_ms: is_timed.then_some(host.unreachable_for.0),
+                    unreachable_for_ms: (!is_reachable).then_some(host.unreachable_for.0),
                 })
             })
         })

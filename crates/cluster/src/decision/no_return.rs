@@ -1,6 +1,5 @@
 //! Detects the point of no return that a database reports, such as a rise of etcd's cluster version.
 
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::group::check_version;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::node::Node;
@@ -13,12 +12,7 @@ use crate::state_machine::commands::{Command, RecordNoReturn};
 use crate::state_machine::state::State;
 
 /// Returns the command for an update whose rollback target can no longer run in the database's group.
-///
-/// Below cluster version 3 nothing is recorded, and the first host refuses the rollback.
 pub(crate) fn next(state: &State, view: &ClusterView) -> Option<Command> {
-    if state.head.version < Cluster::THIRD {
-        return None;
-    }
     view.groups().find_map(|(name, group)| {
         let min_version = group.min_version.as_ref()?.as_ref().ok()?;
         let running = view.fresh_sample(name)?.digest?;

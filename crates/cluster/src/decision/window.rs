@@ -40,7 +40,7 @@ pub(super) fn check_forecast(
 }
 
 /// Blocks a plan if the whole window is too short for one of its remaining nodes, whatever the time.
-pub fn check_length(state: &State, view: &ClusterView, plan: &Plan) -> Result<(), BlockedGate> {
+pub fn check_length(view: &ClusterView, plan: &Plan) -> Result<(), BlockedGate> {
     let window = plan.strategy.window.as_ref();
     let Some(window) = window.filter(|_| !plan.overridden.contains(&Gate::Window)) else {
         return Ok(());
@@ -51,7 +51,7 @@ pub fn check_length(state: &State, view: &ClusterView, plan: &Plan) -> Result<()
             Status::Pending | Status::Staging | Status::Staged
         ) && let Some(sample) = view.fresh_sample(name)
             && sample.remarks.restart_ms.is_some()
-            && let needed_ms = needed_ms(state, plan, &sample.remarks)
+            && let needed_ms = needed_ms(plan, &sample.remarks)
             && needed_ms > window.length_ms()
         {
             return Err(blockage(name, needed_ms, window, TOO_SHORT));
@@ -76,7 +76,7 @@ fn check_node(
         let detail = format!("{name} has not reported how long its restart takes");
         return Err(BlockedGate::new(Gate::Window, detail));
     }
-    let needed_ms = needed_ms(state, plan, &sample.remarks);
+    let needed_ms = needed_ms(plan, &sample.remarks);
     if needed_ms <= left_ms {
         return Ok(());
     }
@@ -92,8 +92,8 @@ fn check_node(
     Err(blockage(name, needed_ms, window, &shortfall))
 }
 
-fn needed_ms(state: &State, plan: &Plan, remarks: &Remarks) -> u64 {
-    let optional = balancer_waits::optional(plan, state.head.version);
+fn needed_ms(plan: &Plan, remarks: &Remarks) -> u64 {
+    let optional = balancer_waits::optional(plan);
     estimate::duration(&[remarks.pace()], 1, &plan.strategy.deadlines, &optional).0
 }
 

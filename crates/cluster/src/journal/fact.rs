@@ -175,7 +175,7 @@ say!("{node} is labelled {}", labels.join(", "))
         about () => say!("release {version} was quarantined: {why}");
     QuarantineLifted { version: String, sha256: Digest }
         about () => say!("release {version} was removed from quarantine");
-    /// The wall time went back to undo a forward jump. From cluster version 5.
+    /// The wall time went back to undo a forward jump.
     ClockCorrected { from_wall_ms: u64, to_wall_ms: u64 }
         about () => say!(
             "the cluster's clock was set {} by {} to follow its hosts; whatever had expired stays expired",
@@ -197,7 +197,7 @@ say!("{node} is labelled {}", labels.join(", "))
     } about () => Some(describe_scope(scope, nodes, approvers, *rollback));
     ScopeDropped { scope: ScopeName }
         about () => say!("scope {scope} was removed");
-    /// Follows the fact of the change that removed the restriction. From cluster version 7.
+    /// Follows the fact of the change that removed the restriction.
     RestrictionLifted { restriction: Restriction }
         about () => say!("a restriction was removed: {restriction}");
     VersionRaised { from: version::Cluster, to: version::Cluster }

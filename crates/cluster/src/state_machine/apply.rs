@@ -10,7 +10,7 @@
 //!       |
 //! check for a quorum loss (gap since the previous entry)
 //!       |
-//! check the token, term, cluster version and write fence --- refused ---+
+//! check the token, term and write fence -------------------- refused ---+
 //!       |                                                               |
 //! check the proposer, run the command (`commands`) --------- refused ---+
 //!       |                                                               |
@@ -29,11 +29,16 @@
 //! tick is the leader's periodic entry. The write fence blocks operator changes while the members
 //! hash the state for a state snapshot. Invariants such as I19 are defined in
 //! `docs/internals/invariants.md`.
+//!
+//! **Changing what `apply` stores needs a new cluster version.** Every member hashes the result into
+//! its journal chain and state digest, so two builds of one version must agree on every byte. That
+//! includes each stored message and whatever is formatted into it, such as `format_names`,
+//! `format_duration`, `redact_url` and the names of statuses. Never store the `Display` output of a
+//! `Refusal`, `BlockedGate` or `Quarantine`, which may change in any release.
 
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::{REASON_LENGTH_MAX, RUN_STEP_MAX};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::progress::InvalidNodeTransition;
 
 use super::commands::access::replace_admin;
@@ -68,12 +73,10 @@ pub struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Records each restriction that the command has removed (R27), from cluster version 7.
-    pub(crate) fn record_lifted(&mut self, state: &State, lifted: Vec<Restriction>) {
-        if state.head.version >= Cluster::SEVENTH {
-            let to_fact = |restriction| Fact::RestrictionLifted { restriction };
-            self.facts.extend(lifted.into_iter().map(to_fact));
-        }
+    /// Records each restriction that the command has removed (R27).
+    pub(crate) fn record_lifted(&mut self, lifted: Vec<Restriction>) {
+        let to_fact = |restriction| Fact::RestrictionLifted { restriction };
+        self.facts.extend(lifted.into_iter().map(to_fact));
     }
 }
 
@@ -124,8 +127,8 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         // Ticks were due, but the leader had applied or appended nothing for `elapsed_ms` when it
         // created this entry. It may have been frozen with the other members, and could lose its
         // term before its next tick reports the outage.
-        let gap_description = state.stored_text().leader_stalled();
-        check_commit_gap(state, &mut context, *elapsed_ms, &gap_description)
+        let gap_description = "the leader applied no entry";
+        check_commit_gap(state, &mut context, *elapsed_ms, gap_description)
     } else {
         Ok(())
     };
@@ -213,7 +216,7 @@ fn enter_term(state: &mut State, position: Position) {
 /// check, an administrator who has just been replaced could use that delay to create a new token.
 fn check_token(state: &State, actor: &Principal, command: &Command) -> Result<(), Refusal> {
     // The approvers' signatures authorize a replacement, even after their tokens were revoked.
-    if matches!(command, Command::ReplaceAdmin(_)) && state.head.version >= Cluster::SECOND {
+    if matches!(command, Command::ReplaceAdmin(_)) {
         return Ok(());
     }
     match actor {
@@ -226,9 +229,7 @@ fn check_token(state: &State, actor: &Principal, command: &Command) -> Result<()
 
 /// Runs the checks that all commands share.
 ///
-/// The cluster version check keeps a command from taking effect while some member may not support
-/// it. The write fence keeps the state from changing while the members hash it for a state snapshot
-/// (I19).
+/// The write fence keeps the state from changing while the members hash it for a state snapshot (I19).
 fn check_admission(state: &State, reason: Option<&str>, command: &Command) -> Result<(), Refusal> {
     if reason.is_some_and(|reason| reason.chars().count() > REASON_LENGTH_MAX) {
         return Err(Refusal::ReasonTooLong {
@@ -244,13 +245,6 @@ fn check_admission(state: &State, reason: Option<&str>, command: &Command) -> Re
     if state.head.cluster.is_none() && !matches!(command, Command::FormCluster(_)) {
         return Err(Refusal::NotFormed);
     }
-    let (required, current) = (command.min_cluster_version(), state.head.version);
-    if required > current {
-        return Err(Refusal::ClusterVersion {
-            asked: required,
-            current,
-        });
-    }
     match command.class() {
         Class::ManagedState => snapshots::check_writes_allowed(state),
         Class::Ordinary | Class::EmergencyStop => Ok(()),
@@ -265,10 +259,9 @@ fn raise_alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
     context.facts.push(Fact::Alarm {
         detail: detail.to_owned(),
     });
-    let text = state.stored_text();
     for id in state.active_plan_ids() {
         // This fails only for a plan that is already paused.
-        let _ = pause_plan(state, context, id, text.alarm(detail));
+        let _ = pause_plan(state, context, id, format!("internal error: {detail}"));
     }
 }
 

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::APPROVAL_TTL;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::approval::Approval;
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::plan::Plan;
@@ -29,24 +28,22 @@ pub fn required_count(state: &State) -> usize {
 }
 
 /// Returns whether a new plan of this kind and strategy needs approval, where that is required.
-pub(crate) fn applies_to(state: &State, kind: Kind, strategy: &Strategy) -> bool {
+pub(crate) fn applies_to(kind: Kind, strategy: &Strategy) -> bool {
     match kind {
         Kind::Update => true,
-        Kind::Restart | Kind::Drain => {
-            state.head.version >= Cluster::SECOND && !strategy.hooks.is_empty()
-        }
+        Kind::Restart | Kind::Drain => !strategy.hooks.is_empty(),
         // Its hooks were approved with the update.
         Kind::Rollback => false,
     }
 }
 
-fn needs_approval(state: &State, plan: &Plan) -> bool {
+fn needs_approval(plan: &Plan) -> bool {
     let restores_backups =
         || plan.is_rollback_plan() && plan.nodes.values().any(|node| node.backup.is_some());
     let restores_copy = |data: &DataPolicy| data.restore_copy.is_some();
-    applies_to(state, plan.kind, &plan.strategy)
+    applies_to(plan.kind, &plan.strategy)
         || plan.data.as_ref().is_some_and(restores_copy)
-        || (state.head.version >= Cluster::SECOND && restores_backups())
+        || restores_backups()
 }
 
 /// Returns whether the cluster settings or any scope require approvals.
@@ -72,7 +69,7 @@ fn approvers_of(state: &State, nodes: Option<&BTreeSet<NodeName>>) -> BTreeSet<S
 /// Returns the scope approvers who have not approved the plan. Its creator is not required to
 /// approve it.
 pub fn missing_approvers(state: &State, plan: &Plan) -> Vec<String> {
-    if !needs_approval(state, plan) {
+    if !needs_approval(plan) {
         return Vec::new();
     }
     let approved_by: BTreeSet<&String> = valid_approvals(state, plan)
@@ -86,7 +83,7 @@ pub fn missing_approvers(state: &State, plan: &Plan) -> Vec<String> {
 
 /// Returns the total number of approvals that the plan needs.
 pub fn required_for(state: &State, plan: &Plan) -> usize {
-    if !needs_approval(state, plan) {
+    if !needs_approval(plan) {
         return 0;
     }
     let valid_count = valid_approvals(state, plan).count();
@@ -94,7 +91,7 @@ pub fn required_for(state: &State, plan: &Plan) -> usize {
 }
 
 /// If a plan for `nodes` (`None` for all) requires approvals, checks that its creator authenticated
-/// with a token. Below cluster version 7, the approvers of any scope count.
+/// with a token.
 ///
 /// Otherwise an approver could create a plan from a host without a token, and then approve their
 /// own plan.
@@ -103,7 +100,6 @@ pub fn check_creator(
     creator: &Principal,
     nodes: Option<&BTreeSet<NodeName>>,
 ) -> Result<(), Refusal> {
-    let nodes = nodes.filter(|_| state.head.version >= Cluster::SEVENTH);
     match creator {
         Principal::Token { .. } => Ok(()),
         _ if required_count(state) == 0 && approvers_of(state, nodes).is_empty() => Ok(()),

@@ -1,13 +1,12 @@
 //! Remembers the releases that have had a plan, because none of them is rolled automatically again.
 //!
-//! A plan is its own record. From cluster version 7, an `Attempt` takes its place when it is pruned
+//! A plan is its own record. An `Attempt` takes its place when it is pruned
 //! or left behind by a restore, so that an operator's rejection of a release holds (R27).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -46,7 +45,7 @@ impl Row for Attempt {
 /// Returns the newest plan that attempted this release. That plan may no longer be stored.
 pub(crate) fn plan_of(state: &State, sha256: &Digest) -> Option<PlanId> {
     let mut plans = state.plans.values().rev();
-    let stored = plans.find(|plan| attempted_release(state, plan) == Some(*sha256));
+    let stored = plans.find(|plan| attempted_release(plan) == Some(*sha256));
     let past = state.attempts.get(sha256);
     stored.map(|it| it.id).max(past.map(|it| it.plan))
 }
@@ -60,7 +59,7 @@ pub(crate) fn all(state: &State) -> Vec<Attempt> {
         .collect();
     let stored = state.plans.values().filter_map(|plan| {
         Some(Attempt {
-            sha256: attempted_release(state, plan)?,
+            sha256: attempted_release(plan)?,
             version: plan.release.as_ref()?.version.clone(),
             plan: plan.id,
             was_undone: undone.contains(&plan.id),
@@ -79,16 +78,12 @@ pub(crate) fn all(state: &State) -> Vec<Attempt> {
 
 /// Deletes the plans that `should_keep` rejects, and keeps the attempts that only they recorded.
 pub(crate) fn prune_plans(state: &mut State, should_keep: impl Fn(&Plan) -> bool) {
-    if state.head.version >= Cluster::SEVENTH {
-        let pruned = state.plans.values().filter(|plan| !should_keep(plan));
-        let releases: BTreeSet<Digest> = pruned
-            .filter_map(|plan| attempted_release(state, plan))
-            .collect();
-        let attempts = (!releases.is_empty()).then(|| all(state));
-        for attempt in attempts.into_iter().flatten() {
-            if releases.contains(&attempt.sha256) {
-                state.attempts.insert(attempt);
-            }
+    let pruned = state.plans.values().filter(|plan| !should_keep(plan));
+    let releases: BTreeSet<Digest> = pruned.filter_map(attempted_release).collect();
+    let attempts = (!releases.is_empty()).then(|| all(state));
+    for attempt in attempts.into_iter().flatten() {
+        if releases.contains(&attempt.sha256) {
+            state.attempts.insert(attempt);
         }
     }
     state.plans.retain(should_keep);
@@ -105,10 +100,9 @@ pub(crate) fn unconfirmed_policy(state: &State) -> Option<Reason> {
 }
 
 /// A rehearsal that finds no fault ends as `Cancelled`, and leaves the release its automatic attempt.
-fn attempted_release(state: &State, plan: &Plan) -> Option<Digest> {
+fn attempted_release(plan: &Plan) -> Option<Digest> {
     let is_rehearsal = plan.data.as_ref().is_some_and(|it| it.rehearse_only);
-    let is_exempt =
-        is_rehearsal && plan.status == Status::Cancelled && state.head.version >= Cluster::SIXTH;
+    let is_exempt = is_rehearsal && plan.status == Status::Cancelled;
     let release = plan.release.as_ref().filter(|_| !is_exempt)?;
     Some(release.sha256)
 }

@@ -1,8 +1,6 @@
 //! Rejects a roll that crosses a signed hard fork or change of data format without handling it.
 //!
-//! The flags are never added automatically, because a hard fork stops every node. The state machine
-//! applies the rule from cluster version 7. At every version, the API and the leader apply it before
-//! they propose a plan.
+//! The flags are never added automatically, because a hard fork stops every node.
 
 use std::collections::BTreeSet;
 

@@ -6,7 +6,6 @@
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::limits::LOSSES_MAX;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::observation::UnsavedExit;
 use aegis_updates_model::plans::data_policy::{
@@ -56,7 +55,6 @@ pub(crate) fn record(
     findings: Vec<NodeFinding>,
     pause: bool,
 ) -> Result<(), Refusal> {
-    let stores_kinds = state.head.version >= Cluster::SEVENTH;
     let plan = state.plan_mut(id)?;
     if let Some(progress) = plan.nodes.get_mut(node) {
         let mut all = NodeFinding::join(&progress.data_notes, &progress.data_kinds);
@@ -69,9 +67,7 @@ pub(crate) fn record(
         all.drain(..all.len().saturating_sub(NOTES_MAX));
         let (notes, kinds) = NodeFinding::split(all);
         progress.data_notes = notes;
-        if stores_kinds {
-            progress.data_kinds = kinds;
-        }
+        progress.data_kinds = kinds;
         if pause
             && matches!(
                 progress.status,
@@ -118,7 +114,7 @@ pub(crate) fn record_loss(
         return Ok(());
     };
     let id = plan.id;
-    // The wait code, because stored wording can never change. The node's row has the figures.
+    // The wait code, because stored text cannot be reworded later. The node's row has the figures.
     pause_for_alarm(state, context, id, format!("data_lost ({name})"))
 }
 
@@ -189,9 +185,7 @@ pub(crate) fn pause_for_review(
     if let Some(policy) = &mut state.plan_mut(plan.id)?.data {
         policy.review = Some(RehearsalReview::Settled);
     }
-    // Members below cluster version 7 never pause an irreversible plan.
-    let is_exempt = plan.is_irreversible() && state.head.version < Cluster::SEVENTH;
-    if review != Some(RehearsalReview::Due) || is_exempt {
+    if review != Some(RehearsalReview::Due) {
         return Ok(());
     }
     pause_plan(state, context, plan.id, REVIEW_PAUSE.to_owned())

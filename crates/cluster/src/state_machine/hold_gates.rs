@@ -7,7 +7,6 @@ use std::cmp::Reverse;
 
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::gates::{BlockedGate, Gate};
 use aegis_updates_model::plans::hold::Hold;
 use aegis_updates_model::plans::plan::Plan;
@@ -68,12 +67,8 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
 
 /// Returns the length of the opening that begins as the current one ends, or 0 if there is none.
 ///
-/// A window of whole days, such as `sat,sun 00:00-24:00`, does not close at midnight. Below cluster
-/// version 7, each day counts separately.
+/// A window of whole days, such as `sat,sun 00:00-24:00`, does not close at midnight.
 pub(crate) fn adjoining_ms(state: &State, window: &Window) -> u64 {
-    if state.head.version < Cluster::SEVENTH {
-        return 0;
-    }
     let now = state.head.clock.wall_ms;
     let end_ms = window.left_ms(now).map(|left_ms| now + left_ms);
     let adjoining_ms = end_ms.and_then(|end_ms| window.left_ms(end_ms));

@@ -48,7 +48,7 @@ struct ManagedSettings {
     labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     distribution: Distribution,
-    /// The releases that have had a plan. `None` below cluster version 7.
+    /// The releases that have had a plan. `None` if the backup does not record them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     attempts: Option<Vec<Attempt>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -106,31 +106,36 @@ impl Backup {
 
 /// Returns the operator-managed state as encoded key-value rows.
 pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
-    let mut settings = ManagedSettings {
-        holds: BTreeMap::new(),
-        labels: BTreeMap::new(),
+    let mut labels = state.head.restored_labels.clone();
+    let labelled = state.nodes.values().filter(|node| !node.labels.is_empty());
+    labels.extend(labelled.map(|node| (node.name.clone(), node.labels.clone())));
+    let settings = ManagedSettings {
+        holds: state.head.holds.clone(),
+        labels,
         cluster: state.head.cluster.clone(),
         version: state.head.version,
         next_plan: state.head.plans_created,
         cache_floor: state.head.cache_floor,
         distribution: state.head.distribution,
-        attempts: (state.head.version >= version::Cluster::SEVENTH).then(|| attempts::all(state)),
+        attempts: Some(attempts::all(state)),
         is_policy_unconfirmed: state.head.is_policy_unconfirmed,
     };
-    // Members at cluster version 1 leave these out of the digest.
-    if state.head.version >= version::Cluster::SECOND {
-        settings.holds.clone_from(&state.head.holds);
-        settings.labels.clone_from(&state.head.restored_labels);
-        let labelled = state.nodes.values().filter(|node| !node.labels.is_empty());
-        settings
-            .labels
-            .extend(labelled.map(|node| (node.name.clone(), node.labels.clone())));
-    }
     let mut rows = vec![(SETTINGS_KEY.as_bytes().to_vec(), encode(&settings)?)];
     let tables = state.tables().into_iter();
     for table in tables.filter(|table| MANAGED_KINDS.contains(&table.kind())) {
         rows.extend(table.all()?);
     }
+    Ok(rows)
+}
+
+/// Returns the rows of a backup that does not record the attempted releases.
+#[cfg(any(test, feature = "testing"))]
+pub fn rows_without_attempts(state: &State) -> Result<Vec<Stored>, RowError> {
+    let mut rows = rows(state)?;
+    let mut settings = Backup::read(&rows)?.settings;
+    settings.attempts = None;
+    rows.retain(|(key, _)| key != SETTINGS_KEY.as_bytes());
+    rows.push((SETTINGS_KEY.into(), encode(&settings)?));
     Ok(rows)
 }
 
@@ -145,7 +150,7 @@ pub fn cluster_version<'a>(
     mut rows: impl Iterator<Item = (&'a str, &'a [u8])>,
 ) -> Option<version::Cluster> {
     let (_, settings) = rows.find(|(key, _)| *key == SETTINGS_KEY)?;
-    persistence::cluster_version(SETTINGS_KEY, settings).ok()
+    crate::migration::row_version(SETTINGS_KEY, settings).ok()
 }
 
 /// Imports the rows of another cluster's backup, and returns the restrictions that this removed.
@@ -156,14 +161,11 @@ pub(crate) fn import(state: &mut State, rows: &[Stored]) -> Result<Vec<Restricti
     let backup = Backup::read(rows)?;
     let current_settings = state.head.cluster.as_ref().map(|it| &it.settings);
     let lifted = backup.lifted(current_settings, state.scopes.values());
-    let keeps_restrictions = state.head.version >= version::Cluster::SEVENTH;
-    if keeps_restrictions {
-        state.head.is_policy_unconfirmed = backup.unconfirmed_policy().is_some();
-        insert_missing(
-            &mut state.attempts,
-            backup.settings.attempts.iter().flatten(),
-        );
-    }
+    state.head.is_policy_unconfirmed = backup.unconfirmed_policy().is_some();
+    insert_missing(
+        &mut state.attempts,
+        backup.settings.attempts.iter().flatten(),
+    );
     let settings = backup.settings;
     let backup_state = backup.tables;
     if let (Some(current), Some(cluster)) = (&mut state.head.cluster, settings.cluster) {
@@ -171,13 +173,13 @@ pub(crate) fn import(state: &mut State, rows: &[Stored]) -> Result<Vec<Restricti
     }
     state.head.plans_created = state.head.plans_created.max(settings.next_plan);
     state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
-    if state.head.version >= version::Cluster::THIRD && !settings.distribution.is_default() {
+    if !settings.distribution.is_default() {
         state.head.distribution = settings.distribution;
     }
     for (holder, hold) in settings.holds {
         let current = state.head.holds.get(&holder);
         let would_shorten = current.is_some_and(|it| it.until_wall_ms > hold.until_wall_ms);
-        if !(keeps_restrictions && would_shorten) {
+        if !would_shorten {
             state.head.holds.insert(holder, hold);
         }
     }

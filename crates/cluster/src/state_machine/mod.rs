@@ -48,7 +48,6 @@ pub(crate) mod settle;
 pub mod snapshots;
 pub mod state;
 pub(crate) mod statements;
-pub(crate) mod stored_text;
 pub mod submission;
 pub mod table;
 #[cfg(any(test, feature = "testing"))]

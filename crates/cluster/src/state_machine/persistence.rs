@@ -2,16 +2,15 @@
 //! snapshots.
 //!
 //! A row is one table row or the cluster metadata (`head`). Values are encoded with field names, so
-//! members of different builds can read each other's rows. The state digest covers all rows.
+//! that later builds can read them. The state digest covers all rows.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::version;
-use serde::Deserialize;
 
 use super::state::State;
 use super::table::{Change, RowError, Stored, decode, encode};
+use crate::migration;
 
-const HEAD_KEY: &str = "head";
+pub(crate) const HEAD_KEY: &str = "head";
 
 /// Returns the rows that changed since the last call. The metadata row is always included.
 pub fn take_changed_rows(state: &mut State) -> Result<Vec<Change>, RowError> {
@@ -34,15 +33,12 @@ pub fn all_rows(state: &State) -> Result<Vec<Stored>, RowError> {
 
 /// Rebuilds the state from its rows.
 ///
-/// Fails if this daemon does not support the cluster version or does not know a row's kind. Also
-/// fails if a row is stored under the wrong key, because later writes would never replace that row.
+/// Fails if this daemon does not know a row's kind. Also fails if a row is stored under the wrong
+/// key, because later writes would never replace that row.
 pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, RowError> {
     let mut rows: Vec<Stored> = rows.collect();
     rows.sort();
-    // Check the version first, because this build could misread the rows of an unsupported one.
-    if let Some((_, head)) = rows.iter().find(|(key, _)| key == HEAD_KEY.as_bytes()) {
-        version::Supported::THIS_BUILD.check(cluster_version(HEAD_KEY, head)?)?;
-    }
+    migration::reject_newer(&rows)?;
     let mut state = State::default();
     for (key, value) in rows {
         let key_text = String::from_utf8_lossy(&key);
@@ -65,16 +61,6 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, RowError> {
         }
     }
     Ok(state)
-}
-
-/// Reads only the cluster version from a row, whose other fields may be unknown to this build.
-pub(crate) fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, RowError> {
-    #[derive(Deserialize)]
-    struct VersionOnly {
-        #[serde(default)]
-        version: version::Cluster,
-    }
-    decode::<VersionOnly>(key, row).map(|row| row.version)
 }
 
 /// Returns a digest of the whole state. It is equal on all members at the same applied index.

@@ -8,7 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::plans::cost::Cost;
@@ -113,12 +112,11 @@ pub(crate) fn start(
 ) -> Result<(), Refusal> {
     let (run_ms, wall_ms) = (state.run_ms(), state.head.clock.wall_ms);
     let strategy = rollback_preference::strategy(state, state.plan(id)?);
-    // From cluster version 2, plans check by default that no data would be lost.
-    let has_data_checks = state.head.version >= Cluster::SECOND;
     transition_plan(state, context, id, |plan| {
         plan.execute()?;
         plan.strategy = strategy;
-        if has_data_checks && plan.kind != Kind::Drain {
+        // Plans check by default that no data would be lost.
+        if plan.kind != Kind::Drain {
             plan.data.get_or_insert_default();
         }
         plan.executed_wall_ms = Some(wall_ms);
@@ -227,9 +225,8 @@ pub(crate) fn check_ready_to_start(
     }
     let is_idle = |node: &Node| {
         // A host does not begin, and so never answers, the work of a plan that has ended.
-        let is_withdrawn = state.head.version >= Cluster::THIRD
-            && state.active_plan_of(&node.name).is_none()
-            && !node.is_past_commit_point();
+        let is_withdrawn =
+            state.active_plan_of(&node.name).is_none() && !node.is_past_commit_point();
         (node.result.is_some() || is_withdrawn) && node.open_permits.is_empty()
     };
     let blocks_start = |node: &&Node| {

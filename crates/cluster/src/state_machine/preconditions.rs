@@ -102,7 +102,7 @@ pub(crate) fn take_snapshot(
         };
         if let Status::Aborted { why } = snapshot.status {
             state.plan_mut(plan.id)?.snapshot = None;
-            let detail = state.stored_text().snapshot_failed(why);
+            let detail = format!("the plan's state snapshot was aborted: {why}");
             return pause_plan(state, context, plan.id, detail);
         }
         if databases

@@ -59,7 +59,7 @@ pub(crate) fn put(state: &mut State, context: &mut Context<'_>, quarantine: Quar
     context.facts.push(Fact::Quarantined {
         version: quarantine.version.clone(),
         sha256: quarantine.sha256,
-        why: state.stored_text().quarantine(&quarantine),
+        why: stored_reason(&quarantine),
     });
     state.quarantine.insert(quarantine);
     true
@@ -152,4 +152,14 @@ fn release_failure(plan: &Plan) -> Option<String> {
         });
     let rollback_reason = plan.detail.clone().filter(|_| caused_rollback);
     rollback_reason.or(node_failure)
+}
+
+/// Returns why a release is quarantined, in the wording that `apply` stores.
+pub(crate) fn stored_reason(quarantine: &Quarantine) -> String {
+    let reason = &quarantine.reason;
+    match &quarantine.cause {
+        Cause::Failed { plan } => format!("it failed in plan {plan}: {reason}"),
+        Cause::Revoked => format!("its publisher has revoked it: {reason}"),
+        Cause::Operator { name } => format!("{name} quarantined it: {reason}"),
+    }
 }

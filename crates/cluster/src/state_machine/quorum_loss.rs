@@ -3,7 +3,6 @@
 
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan::{Direction, Plan, Scope, Status};
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::plans::strategy::OnQuorumLoss;
@@ -24,7 +23,7 @@ pub(crate) fn handle_quorum_loss(
     id: PlanId,
     cause: String,
 ) -> Result<(), Refusal> {
-    let (run_ms, text) = (state.run_ms(), state.stored_text());
+    let run_ms = state.run_ms();
     let plan = state.plan(id)?;
     if plan.kind == Kind::Drain {
         // A drain changes no binary, so there is nothing to roll back.
@@ -41,7 +40,9 @@ pub(crate) fn handle_quorum_loss(
                 let plan = state.plan_mut(id)?;
                 plan.rollback_notice_until_run_ms =
                     Some(run_ms.saturating_add(plan.strategy.rollback_notice.0));
-                plan.detail = Some(text.rollback_notice(cause));
+                plan.detail = Some(format!(
+                    "quorum was lost ({cause}); all nodes will be rolled back unless the plan is paused"
+                ));
                 return Ok(());
             }
             transition_plan(state, context, id, |plan| {
@@ -93,11 +94,7 @@ pub(crate) fn check_commit_gap(
         return Ok(());
     }
     for plan in state.active_plan_ids() {
-        let mut cause = format!("{gap_description} for {}", format_duration(gap_ms));
-        // The cause is stored, so released cluster versions keep their wording.
-        if state.head.version < Cluster::FIFTH {
-            cause.insert_str(0, "voters had no quorum: ");
-        }
+        let cause = format!("{gap_description} for {}", format_duration(gap_ms));
         handle_quorum_loss(state, context, plan, cause)?;
     }
     Ok(())

@@ -46,15 +46,6 @@ pub enum Audience {
     Leader,
 }
 
-/// A member that is not known to support a cluster version.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
-#[error("{node} {}", format_supported(.supports))]
-pub struct UnsupportedMember {
-    pub node: NodeName,
-    /// `None` if its daemon has not reported recently.
-    pub supports: Option<version::Supported>,
-}
-
 /// Declares `Refusal`. Each entry is `#[error(message)] Name { fields } = code, Kind, Audience,
 /// remedy;`.
 macro_rules! refusals {
@@ -210,7 +201,7 @@ refusals! {
     #[error("an irreversible release cannot be rolled as a hard fork: if it failed, no node could roll back and serve requests")]
     WayBackNeeded = "way_back_needed", Unprocessable, Client,
         "roll it with --back-up-data and without --irreversible";
-    // `settle` stores `StoredText::epoch_fenced` for this refusal, not this message.
+    // `settle` stores its own text for this refusal, not this message.
     #[error("plan {plan} can no longer start: it was created in identity epoch {made}, and the cluster is now in epoch {now}, after a change of members, administrators or trust, or `epoch advance`")]
     EpochFenced { plan: PlanId, made: u64, now: u64 } = "epoch_fenced", Conflict, Client,
         "run `aegis-updates plan cancel {plan}`, then create a new plan";
@@ -262,13 +253,9 @@ refusals! {
     #[error("the cluster already has the maximum of {limit} voters")]
     VotersFull { limit: usize } = "voters_full", Unprocessable, Client,
         "first run `aegis-updates cluster demote NODE` for a voter; plans also update learners";
-    /// The command needs a newer cluster version, or would lower the current one.
-    #[error("the request is for cluster version {asked}, but the cluster is at version {current}")]
+    #[error("the backup has cluster version {asked}, but this cluster has version {current}")]
     ClusterVersion { asked: version::Cluster, current: version::Cluster } = "cluster_version", Conflict, Client,
-        "run `aegis-updates cluster finalize` to raise the cluster version; it cannot be lowered";
-    #[error("not every member is known to support cluster version {version}: {}", format_list(.members))]
-    VersionUnsupported { version: version::Cluster, members: Vec<UnsupportedMember> } = "version_unsupported", Conflict, Client,
-        "upgrade and start the daemon on the listed members";
+        "restore it with the aegis-updates that wrote it, or with a newer one";
     #[error("the cluster has no trusted release repository")]
     NoRepository = "no_repository", Conflict, Client,
         "run `aegis-updates release trust ROOT --at URL`, and add `--copy PATH` if the cluster cannot reach the server; without a repository, roll releases manually with --url";
@@ -424,12 +411,5 @@ fn format_approvers(names: &[String]) -> String {
         "none".to_owned()
     } else {
         format!("{} from {}", names.len(), names.join(", "))
-    }
-}
-
-fn format_supported(supports: &Option<version::Supported>) -> String {
-    match supports {
-        Some(supports) => format!("supports {supports}"),
-        None => "has not reported recently".to_owned(),
     }
 }

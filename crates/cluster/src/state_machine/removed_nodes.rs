@@ -1,4 +1,4 @@
-//! Keeps what a removed node needs if it joins again under the same name. From cluster version 4.
+//! Keeps what a removed node needs if it joins again under the same name.
 //!
 //! Removing a member and joining it again is how its Raft store is repaired. That does not touch
 //! its database, so its labels, its unacknowledged losses and its rollback target still apply.
@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::mem::take;
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::plans::plan;
@@ -41,8 +40,7 @@ impl RemovedNode {
 
 /// Records a node that is about to be removed. At the limit, drops the oldest record.
 pub(crate) fn remember(state: &mut State, name: &NodeName) {
-    let node = state.nodes.get(name);
-    let Some(node) = node.filter(|_| state.head.version >= Cluster::FOURTH) else {
+    let Some(node) = state.nodes.get(name) else {
         return;
     };
     let plan = state.active_plan_of(name).filter(|plan| plan.is_update());
@@ -147,9 +145,7 @@ fn readmission(state: &State, name: &NodeName, id: PlanId, progress: &Progress) 
     };
     let is_verified = progress.status == Status::Updated && node.database.serves(&release.binary());
     // The plan must not complete with a node that reports another version.
-    let is_misreported = state.head.version >= Cluster::SIXTH
-        && node.database.healthy
-        && !node.database.serves(&release.binary());
+    let is_misreported = node.database.healthy && !node.database.serves(&release.binary());
     if plan.status.is_final() {
         match (digest, &plan.status) {
             (None, _) => Readmission::Later,

@@ -19,7 +19,6 @@ use aegis_updates_model::base::limits::{
     WRITE_BLOCK_MAX,
 };
 use aegis_updates_model::base::quorum_math::majority;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan::Plan;
 
 use super::apply::Context;
@@ -139,11 +138,10 @@ pub(crate) fn settle(state: &mut State, context: &mut Context<'_>) {
 /// The result depends only on the digests in the log. Using this member's own digest would make a
 /// diverged member compute a different result.
 fn final_status(state: &State, snapshot: &StateSnapshot) -> Option<Status> {
-    let text = state.stored_text();
     let aborted = |why: String| Some(Status::Aborted { why });
     let has_passed = |until_run_ms: u64| state.run_ms() >= until_run_ms;
     if snapshot.identity_epoch != state.head.identity_epoch {
-        return aborted(text.snapshot_epoch_changed());
+        return aborted("members or administrators changed while it was in progress".to_owned());
     }
     let (index, until_run_ms) = match snapshot.status {
         Status::Fenced {
@@ -152,8 +150,8 @@ fn final_status(state: &State, snapshot: &StateSnapshot) -> Option<Status> {
         } => (index, until_run_ms),
         Status::Waiting { until_run_ms } if has_passed(until_run_ms) => {
             return aborted(match snapshot.missing_backups().next() {
-                Some(node) => text.backup_timed_out(node),
-                None => text.snapshot_cluster_busy(),
+                Some(node) => format!("timed out waiting for the database backup on {node}"),
+                None => "timed out waiting for the cluster to become idle".to_owned(),
             });
         }
         _ => return None,
@@ -165,17 +163,19 @@ fn final_status(state: &State, snapshot: &StateSnapshot) -> Option<Status> {
     let decided = majority_vote(state, snapshot)
         .filter(|(digest, approvals)| *approvals >= needed || is_unexpected(*digest));
     match decided {
-        Some((digest, _)) if is_unexpected(digest) => aborted(text.snapshot_digest_mismatch()),
+        Some((digest, _)) if is_unexpected(digest) => {
+            aborted("the cluster state does not match the proposed digest".to_owned())
+        }
         Some((digest, _)) => Some(Status::Committed {
             index,
             digest,
             chain: state.head.journal.chain,
             journal: state.head.journal.last_index,
         }),
-        None if has_passed(until_run_ms) => aborted(text.snapshot_no_majority(
+        None if has_passed(until_run_ms) => aborted(format!(
+            "timed out waiting for {needed} of {} voters to report the same cluster state ({} responded)",
             state.head.membership.voters.len(),
-            needed,
-            snapshot.reported_digests.len(),
+            snapshot.reported_digests.len()
         )),
         None => None,
     }
@@ -194,8 +194,7 @@ fn majority_vote(state: &State, snapshot: &StateSnapshot) -> Option<(Digest, usi
 
 /// Records the members that differed from the majority in an aborted snapshot.
 fn record_divergence(state: &mut State, context: &mut Context<'_>, snapshot: &StateSnapshot) {
-    if state.head.version >= Cluster::THIRD
-        && let Some((digest, _)) = majority_vote(state, snapshot)
+    if let Some((digest, _)) = majority_vote(state, snapshot)
         && snapshot
             .reported_digests
             .values()

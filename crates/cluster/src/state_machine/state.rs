@@ -36,6 +36,7 @@ use super::submission::RequestKey;
 use super::table::{Row, Rows, Table};
 use super::wall_clock::ClockHistory;
 use crate::cache::CacheFloor;
+use crate::migration::CheckpointPart;
 use crate::snapshots::StateSnapshot;
 
 /// Declares `State` with one `Table` per entry, and the methods that list all tables.
@@ -71,6 +72,7 @@ state! {
     floors: CacheFloor,
     uploads: UploadedRelease,
     attempts: Attempt,
+    checkpoint: CheckpointPart,
 }
 
 /// The part of the state that is not in a table. It is stored as one row.
@@ -92,8 +94,8 @@ pub struct ClusterMeta {
     pub applied: u64,
     /// The end of the journal, which is the hash-chained audit log.
     pub journal: JournalHead,
-    /// The cluster version, which determines the commands and formats that members may use.
-    #[serde(default)]
+    /// The cluster version whose rules apply to this state.
+    #[serde(default = "crate::migration::unrecorded_version")]
     pub version: version::Cluster,
     #[serde(default)]
     #[serde(rename = "next_snapshot")]
@@ -141,23 +143,23 @@ pub struct ClusterMeta {
     /// The journal position (log index, ordinal) up to which notifications have been sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notified: Option<(u64, u32)>,
-    /// Like `notified`, for each receiver. From cluster version 2.
+    /// Like `notified`, for each receiver.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub notified_by_receiver: BTreeMap<String, (u64, u32)>,
     /// The labels from a restored backup, by node, until that node joins.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub restored_labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
-    /// What removed nodes get back if they join again, oldest first. From cluster version 4.
+    /// What removed nodes get back if they join again, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub removed_nodes: Vec<RemovedNode>,
-    /// The discovery and sharing policies. From cluster version 3.
+    /// The discovery and sharing policies.
     #[serde(default, skip_serializing_if = "Distribution::is_default")]
     pub distribution: Distribution,
     /// Whether automatic rolls wait for `ScheduleRolls`, because the restored backup had a window
-    /// but no attempts. From cluster version 7.
+    /// but no attempts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_policy_unconfirmed: bool,
-    /// The applied index at which this member migrated from stored format 1. It differs between
+    /// The applied index at which this member converted its store. It differs between
     /// members, and the leader's checkpoint clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub migrated_at: Option<u64>,
@@ -304,12 +306,10 @@ impl State {
     /// placed by its creation.
     ///
     /// IDs do not give this order, because a pending plan can start after one that was created
-    /// later. Members below cluster version 7 order by ID all the same.
+    /// later.
     pub fn plans_newest_first(&self) -> std::vec::IntoIter<&Plan> {
         let mut plans = Vec::from_iter(self.plans.values().rev());
-        if self.head.version >= version::Cluster::SEVENTH {
-            plans.sort_by_key(|it| Reverse(it.executed_wall_ms.unwrap_or(it.created_wall_ms)));
-        }
+        plans.sort_by_key(|it| Reverse(it.executed_wall_ms.unwrap_or(it.created_wall_ms)));
         plans.into_iter()
     }
 

@@ -17,7 +17,7 @@ pub(crate) fn record(
     node: &NodeName,
     judgement: Judgement,
 ) -> Result<(), Refusal> {
-    if Watch::of(state.plans.get(&id), state.head.version) != Watch::Off
+    if Watch::of(state.plans.get(&id)) != Watch::Off
         && let Some(progress) = state.plan_mut(id)?.nodes.get_mut(node)
     {
         progress.statements = Some(judgement);
@@ -33,8 +33,7 @@ pub(crate) fn unreviewed(plan: &Plan) -> impl Iterator<Item = (&NodeName, Judgem
     })
 }
 
-/// Returns the reason to pause for those nodes, once. The caller must pause the plan. The journal
-/// stores the text, so a change needs a new cluster version.
+/// Returns the reason to pause for those nodes, once. The caller must pause the plan.
 pub(crate) fn take_pause(state: &mut State, plan: &Plan) -> Result<Option<String>, Refusal> {
     let mut rises = Vec::new();
     for (name, Judgement { before, after, .. }) in unreviewed(plan) {

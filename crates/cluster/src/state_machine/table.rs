@@ -10,7 +10,7 @@ use std::ops::Deref;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::base::msgpack;
 use aegis_updates_model::base::shared::Map;
-use aegis_updates_model::base::version::UnsupportedVersion;
+use aegis_updates_model::base::version::Cluster;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -43,8 +43,11 @@ pub enum RowError {
     InvalidNodeName { plan: PlanId, name: String },
     #[error("the settings are missing")]
     MissingSettings,
-    #[error(transparent)]
-    Version(#[from] UnsupportedVersion),
+    #[error(
+        "the cluster is at version {0}, but this daemon has version {current}; start the newer daemon",
+        current = Cluster::CURRENT
+    )]
+    NewerVersion(Cluster),
 }
 
 /// A type that can be stored in a `Table`, under the key `KIND/name`.
@@ -147,6 +150,10 @@ impl<R: Row> Table<R> {
         for key in removed {
             self.remove(&key);
         }
+    }
+
+    pub fn clear(&mut self) {
+        self.retain(|_| false);
     }
 
     /// Returns the open rows in key order, without visiting the others.
@@ -252,13 +259,9 @@ impl<R: Row> Rows for Table<R> {
             return row.read_part(name, value).map(|()| key.into());
         }
         let row: R = decode(key, value)?;
-        // If an earlier build stored a large row whole, leave it marked as changed so that it is
-        // rewritten in parts.
-        let (key, is_written) = (row.key(), !row.has_parts());
+        let key = row.key();
         self.insert(row);
-        if is_written {
-            self.dirty.remove(&key);
-        }
+        self.dirty.remove(&key);
         Ok(stored_key::<R>(&key))
     }
 }

@@ -384,7 +384,7 @@ pub fn execute() -> Command {
     })
 }
 
-fn form_cluster() -> FormCluster {
+pub(crate) fn form_cluster() -> FormCluster {
     FormCluster {
         cluster: "c".to_owned(),
         node: name(1),
@@ -400,6 +400,5 @@ fn form_cluster() -> FormCluster {
             ..Settings::default()
         },
         token: None,
-        version: None,
     }
 }

@@ -11,7 +11,6 @@
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{Generation, NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan;
 use aegis_updates_model::plans::plan::{InvalidPlanTransition, Plan, RollbackCause};
 use aegis_updates_model::plans::progress::{InvalidNodeTransition, Progress, Status};
@@ -140,7 +139,7 @@ pub(crate) fn pause_for_alarm(
     why: String,
 ) -> Result<(), Refusal> {
     pause_plan(state, context, id, why)?;
-    state.plan_mut(id)?.is_paused_for_alarm = state.head.version >= Cluster::SEVENTH;
+    state.plan_mut(id)?.is_paused_for_alarm = true;
     Ok(())
 }
 
@@ -161,13 +160,13 @@ pub(crate) fn begin_automatic_rollback(
         .map(NodeName::as_str)
         .collect();
     let nodes_with_writes = format_names(&nodes_with_writes);
-    // The wording of messages that are stored in the replicated state.
-    let text = state.stored_text();
     transition_plan(state, context, id, |plan| {
         if plan.past_point_of_no_return {
             // The argument records whether a quorum loss caused the pause.
             plan.pause(cause.class == Class::QuorumLost)?;
-            plan.detail = Some(text.irreversible(why));
+            plan.detail = Some(format!(
+                "{why}; cannot roll back because the release is irreversible"
+            ));
             return Ok(());
         }
         if nodes_with_writes.is_empty() {
@@ -176,7 +175,9 @@ pub(crate) fn begin_automatic_rollback(
             return Ok(());
         }
         plan.pause(cause.class == Class::QuorumLost)?;
-        plan.detail = Some(text.rollback_loses_writes(why, nodes_with_writes));
+        plan.detail = Some(format!(
+            "{why}; a rollback would discard the writes made on {nodes_with_writes} since the update"
+        ));
         Ok(())
     })
 }

@@ -8,7 +8,6 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::limits::URL_LENGTH_MAX;
 use aegis_updates_model::base::quorum_math::majority;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_model::plans::plan::Plan;
@@ -84,22 +83,20 @@ pub fn check_request(
             });
         }
     }
-    if let (Some(release), Some(repository)) = (release, state.repositories.get(&()))
-        && state.head.version >= Cluster::SEVENTH
-    {
+    if let (Some(release), Some(repository)) = (release, state.repositories.get(&())) {
         breaking_changes::check(state, repository, release, nodes, strategy)?;
     }
     check_window(strategy)?;
     check_budget(state, strategy)
 }
 
-/// Whether an active plan holds the node's slot. Always false before cluster version 5.
+/// Whether an active plan holds the node's slot.
 ///
 /// A plan swaps a node's binary before it stops the database, so the two differ without any drift.
 /// Another plan cannot start on that node yet, and is checked again when it does.
 fn is_being_updated(state: &State, node: &Node) -> bool {
     let holds_slot = |plan: &Plan| node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id);
-    state.head.version >= Cluster::FIFTH && state.active_plans().any(holds_slot)
+    state.active_plans().any(holds_slot)
 }
 
 /// Rejects a window that is too short to update one node, because the plan would wait forever.
@@ -195,7 +192,7 @@ pub(crate) fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Ref
     let loses_majority = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
     // A hard fork stops every database by design, and the daemons keep running.
     // In a repair, the leader still checks the voters before it stops a node that serves.
-    let is_repair = state.head.version >= Cluster::THIRD && strategy.is_repair(nodes);
+    let is_repair = strategy.is_repair(nodes);
     if loses_majority && !strategy.hard_fork && !is_repair {
         let detail = format!("with {down} hosts down, the {voters} voters would have no majority");
         return Err(Refusal::QuorumUnsafe { detail });

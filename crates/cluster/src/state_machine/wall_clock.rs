@@ -1,10 +1,9 @@
 //! Advances the replicated wall time, and undoes a forward jump once the hosts' clocks are corrected.
 //!
 //! A jump cannot be rejected when it happens, because it looks like a cluster that was switched off
-//! for that long. From cluster version 5 it is recorded instead, and the wall time can go back by at
-//! most its length. From version 7 it also goes back further, as in a cluster that was formed with
-//! fast clocks. That setback is recorded too, because the hosts' clocks may be the wrong ones. See
-//! `docs/internals/cluster-state.md`.
+//! for that long. It is recorded instead, and a correction undoes it. The wall time can also go back
+//! further, as in a cluster that was formed with fast clocks. That setback is recorded too, because
+//! the hosts' clocks may be the wrong ones. See `docs/internals/cluster-state.md`.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -12,7 +11,6 @@ use std::collections::BTreeSet;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::limits::{ADMIN_UNDO_WINDOW, APPROVAL_TTL, CLOCK_SKEW_MAX};
 use aegis_updates_model::base::quorum_math::{majority, reached_by_majority};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::releases::expiry::expiries;
 use serde::{Deserialize, Serialize};
 
@@ -28,7 +26,7 @@ const JUMP_ACCEPTED_AFTER: Millis = Millis::seconds(7 * 86_400);
 /// 1 January 2025. A clock that is earlier has been reset, and causes no setback.
 const EARLIEST_PLAUSIBLE_MS: u64 = 1_735_689_600_000;
 
-/// The wall time's jumps and corrections. Empty below cluster version 5.
+/// The wall time's jumps and corrections.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClockHistory {
     /// The forward jumps that can still be undone.
@@ -38,7 +36,7 @@ pub struct ClockHistory {
     /// The expiry times of release metadata that had passed before a correction. They are signed, so
     /// a correction cannot move them.
     pub expired_metadata: BTreeSet<u64>,
-    /// How far the wall time has gone back beyond the recorded jumps. Needs cluster version 7.
+    /// How far the wall time has gone back beyond the recorded jumps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     setback_ms: Option<u64>,
 }
@@ -110,9 +108,6 @@ impl Jump {
 pub fn stamp_ms(state: &State, mut readings: Vec<u64>) -> Option<u64> {
     let voters = state.head.membership.voters.len();
     let reached_ms = reached_by_majority(readings.iter().copied(), voters)?;
-    if state.head.version < Cluster::SEVENTH && state.head.clock_history.jumps.is_empty() {
-        return Some(reached_ms);
-    }
     readings.sort_unstable();
     let not_passed_ms = *readings.get(majority(voters) - 1)?;
     Some(reached_ms.max(not_passed_ms.min(state.head.clock.wall_ms)))
@@ -123,11 +118,7 @@ pub fn stamp_ms(state: &State, mut readings: Vec<u64>) -> Option<u64> {
 pub fn is_correction(state: &State, stamp_ms: u64) -> bool {
     state.head.clock.wall_ms.saturating_sub(stamp_ms) > CLOCK_SKEW_MAX.0
         && stamp_ms > 0
-        && (!state.head.clock_history.jumps.is_empty() || allows_setback(state, stamp_ms))
-}
-
-fn allows_setback(state: &State, stamp_ms: u64) -> bool {
-    state.head.version >= Cluster::SEVENTH && stamp_ms >= EARLIEST_PLAUSIBLE_MS
+        && (!state.head.clock_history.jumps.is_empty() || stamp_ms >= EARLIEST_PLAUSIBLE_MS)
 }
 
 /// Returns the time at which to check the stored release metadata: `now_ms`, or a later expiry time
@@ -148,20 +139,10 @@ fn metadata_expiries(state: &State) -> impl Iterator<Item = u64> {
 
 /// Returns the latest expiry time of a hold that no correction can bring back.
 pub(super) fn final_hold_expiry_ms(state: &State) -> u64 {
-    let jumps = state
-        .head
-        .clock_history
-        .jumps
-        .iter()
-        .filter(|_| state.head.version >= Cluster::SIXTH);
+    let jumps = state.head.clock_history.jumps.iter();
     jumps.fold(state.head.clock.wall_ms, |at_ms, jump| {
         at_ms.saturating_sub(jump.length_ms)
     })
-}
-
-/// Returns the time to store with a new expiry, from which a correction learns whether to move it.
-pub(super) fn issue_time_ms(state: &State) -> Option<u64> {
-    (state.head.version >= Cluster::FIFTH).then_some(state.head.clock.wall_ms)
 }
 
 /// Applies an entry's timestamp. `elapsed_ms` is the monotonic time since the previous entry.
@@ -171,7 +152,9 @@ pub(super) fn advance(
     stamp_ms: u64,
     elapsed_ms: u64,
 ) {
-    if state.head.version >= Cluster::FIFTH && state.head.clock.wall_ms > 0 {
+    // The first token has no creation time, so a correction takes it to be older than every jump. A jump
+    // from before the formation would therefore extend its lifetime.
+    if state.head.cluster.is_some() && state.head.clock.wall_ms > 0 {
         let expected_ms = state.head.clock.wall_ms.saturating_add(elapsed_ms);
         if is_correction(state, stamp_ms) {
             correct(state, context, stamp_ms, expected_ms);
@@ -197,7 +180,7 @@ fn correct(state: &mut State, context: &mut Context<'_>, stamp_ms: u64, from_ms:
         undone.push(jump);
     }
     let mut setback_ms = 0;
-    if to_ms - stamp_ms > CLOCK_SKEW_MAX.0 && allows_setback(state, stamp_ms) {
+    if to_ms - stamp_ms > CLOCK_SKEW_MAX.0 && stamp_ms >= EARLIEST_PLAUSIBLE_MS {
         setback_ms = to_ms - stamp_ms;
         let total_ms = state.head.clock_history.setback_ms.get_or_insert(0);
         *total_ms = total_ms.saturating_add(setback_ms);
@@ -287,11 +270,7 @@ impl Correction {
         }
         for hold in state.head.holds.values_mut() {
             // A hold grants no right, so it is safe to bring back.
-            if state.head.version >= Cluster::SIXTH {
-                self.move_deadline(hold.since_wall_ms, &mut hold.until_wall_ms);
-            } else {
-                self.move_expiry(hold.since_wall_ms, &mut hold.until_wall_ms);
-            }
+            self.move_deadline(hold.since_wall_ms, &mut hold.until_wall_ms);
             self.move_times(&mut hold.since_wall_ms);
         }
         let run_ms = state.run_ms();

@@ -96,13 +96,8 @@ impl Simulation {
         }
         if let Some(node) = self.state.nodes.get(name) {
             // `false`: the model never ends an operator's drain.
-            let applied = AppliedState::for_node(
-                node,
-                self.plan(),
-                false,
-                self.state.head.version,
-                self.state.nodes.values(),
-            );
+            let applied =
+                AppliedState::for_node(node, self.plan(), false, self.state.nodes.values());
             self.send(name, Input::AppliedState(applied));
         }
         self.probe(name);

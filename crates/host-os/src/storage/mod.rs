@@ -7,7 +7,5 @@ pub(crate) mod guarded;
 pub(crate) mod job_file;
 pub(crate) mod json_file;
 pub(crate) mod mirrored;
-#[cfg(feature = "testing")]
-pub(crate) mod released_files;
 pub(crate) mod space;
 pub(crate) mod text;

@@ -245,9 +245,9 @@ impl Executor {
             generation: ledger.newest_generation,
             step: ledger.step(),
             remarks: Remarks {
-                has_crashed: Some(probe.process_error.is_none() && probe.manager.failure.is_some()),
-                crashes: Some(ledger.crash_count()),
-                rolls_back_at_exit: Some(ledger.rolls_back_at_exit()),
+                has_crashed: probe.process_error.is_none() && probe.manager.failure.is_some(),
+                crashes: ledger.crash_count(),
+                rolls_back_at_exit: ledger.rolls_back_at_exit(),
                 unhealthy_reason: probe.process_error.clone().or_else(|| {
                     let detail = probe.detail.as_ref()?;
                     let mut parts = vec![detail.clone()];
@@ -269,9 +269,9 @@ impl Executor {
                 awaits_unsealing: self
                     .protector
                     .as_ref()
-                    .map(|it| it.secrets.awaits_unsealing()),
+                    .is_some_and(|it| it.secrets.awaits_unsealing()),
                 peers: self.read_peers(probe).await,
-                is_problem_passing: None,
+                is_problem_passing: false,
                 fence_cause: None,
                 // Only one problem is reported, so these are in order of priority.
                 problem: error_while_healthy
@@ -313,9 +313,9 @@ impl Executor {
                 skips_balancer_waits: self
                     .protector
                     .as_ref()
-                    .map(|it| it.fence.skips_balancer_waits()),
-                balancers_acknowledge: Some(switch.acknowledgement().is_some()),
-                has_saved_list_edit: Some(self.has_saved_list_edit.load(Ordering::Relaxed)),
+                    .is_some_and(|it| it.fence.skips_balancer_waits()),
+                balancers_acknowledge: switch.acknowledgement().is_some(),
+                has_saved_list_edit: self.has_saved_list_edit.load(Ordering::Relaxed),
                 boot_warning: self.boot_warning.borrow().clone(),
                 rehearsing: self.protector.is_some() && ledger.is_rehearsing(),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),

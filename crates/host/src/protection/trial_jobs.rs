@@ -11,7 +11,7 @@ use aegis_updates_model::data::trial::{Conversion, Trial, TrialOutcome};
 use super::session::Session;
 use crate::helper::Job;
 use crate::helper::file_jobs::Location;
-use crate::helper::trial::{self, Step, TrialJob};
+use crate::helper::trial::{Step, TrialJob};
 
 impl Session<'_> {
     /// Runs the trial's binaries up to the first that this host lacks. That one counts as a failed

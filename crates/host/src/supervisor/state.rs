@@ -20,7 +20,6 @@ use serde::{Deserialize, Serialize};
 use super::protocol::DesiredState;
 use super::settings::SupervisorSettings;
 
-const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// Enough to recognize processes that the last few databases left running.
 const SESSIONS_MAX: usize = 8;
 /// Covers the running binary, the previous one, and two that failed.
@@ -230,9 +229,8 @@ fn allowlist_path(data_dir: &Path) -> PathBuf {
 }
 
 fn boot_id() -> Result<String, Error> {
-    let path = Path::new(BOOT_ID);
-    let text = std::fs::read_to_string(path).map_err(io_context("read", path))?;
-    Ok(text.trim().to_owned())
+    let id = procfs::sys::kernel::random::boot_id().map_err(io::Error::other);
+    id.map_err(io_context("read the boot ID in", Path::new("/proc")))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub struct Token {
     pub permission: Permission,
     /// When the token expires, in Unix milliseconds.
     pub expires_wall_ms: u64,
-    /// When the token was last rotated. From cluster version 5.
+    /// When the token was last rotated.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotated_wall_ms: Option<u64>,
     pub revoked: bool,

@@ -20,12 +20,10 @@ pub struct NodeName(Arc<str>);
 /// The name of a hook that a host's configuration defines and a plan can run. It has the syntax of
 /// a node name.
 ///
-/// This is an alias because the released library and the OpenAPI schema give hook names the type
-/// `NodeName`. The compiler therefore does not distinguish the two.
+/// This is an alias, so the compiler does not distinguish it from a node name.
 pub type HookName = NodeName;
 
-/// The name of a scope. It has the syntax of a node name, and is an alias for the same reason as
-/// [`HookName`].
+/// The name of a scope. It has the syntax of a node name, and is an alias like [`HookName`].
 pub type ScopeName = NodeName;
 
 /// A parse error for a name or an ID. Holds the first 80 characters of the rejected text.

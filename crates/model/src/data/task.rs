@@ -27,9 +27,6 @@ pub struct DataTask {
     #[serde(default)]
     pub rollback_target: Option<Digest>,
     pub policy: DataPolicy,
-    /// The cluster cannot record a possible loss and pause the plan, so such a loss fails the node.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub cannot_record_loss: bool,
     /// How long a rehearsed binary may take to become healthy.
     pub start_timeout: Millis,
     /// How long a rehearsed binary may take to exit.
@@ -53,7 +50,6 @@ impl DataTask {
             is_irreversible: false,
             rollback_target: None,
             policy: DataPolicy::recovery(),
-            cannot_record_loss: false,
             start_timeout: deadlines.verify,
             stop_timeout: deadlines.stop,
         }

@@ -26,7 +26,7 @@ pub struct Observation {
     pub sequence: u64,
     pub database: Database,
     pub report: Report,
-    /// Accompanies data notes or a failure. Every member ignores it below cluster version 5.
+    /// Accompanies data notes or a failure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<Outlook>,
 }
@@ -66,7 +66,7 @@ pub enum Report {
     /// rehearsal needs the review that its plan requested.
     Data {
         notes: Vec<String>,
-        /// The kind of each note. Every member ignores it below cluster version 7.
+        /// The kind of each note.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         kinds: Vec<FindingKind>,
         pause: bool,
@@ -83,10 +83,10 @@ pub enum Report {
     /// An event outside any generation, such as an external change or an action taken while
     /// isolated.
     Noticed(Notice),
-    /// How clients' statements fare on the release. Needs cluster version 5.
+    /// How clients' statements fare on the release.
     Statements(Judgement),
     /// The rollback has shown that the host caused the failure: it succeeded only without the host's
-    /// firewall rules, or the previous binary failed to start too. Needs cluster version 6.
+    /// firewall rules, or the previous binary failed to start too.
     SteppedAside,
 }
 
@@ -155,9 +155,9 @@ pub enum Notice {
     ActedIsolated { detail: String },
     /// The database's health, digest or version changed.
     Changed,
-    /// The node lost data without an operator's consent. Needs cluster version 3.
+    /// The node lost data without an operator's consent.
     DataLost(LostData),
-    /// The database exited during a plan, without a confirmed save. Needs cluster version 7.
+    /// The database exited during a plan, without a confirmed save.
     Exited(UnsavedExit),
 }
 

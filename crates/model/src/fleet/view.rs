@@ -22,14 +22,12 @@ use crate::data::shut_out::FenceCause;
 use crate::data::status::DataStatus;
 use crate::plans::estimate::Pace;
 use crate::plans::progress::Step;
-use crate::released_text;
 
 /// The health sample that each host sends to the leader every second.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub healthy: bool,
     /// The database responded, if only with an error. Use `responds`.
-    #[serde(default = "assume_response")]
     pub has_response: bool,
     /// The health check could not be run, so `healthy` is false without evidence.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -64,11 +62,6 @@ pub struct Replication {
     pub group: Box<Group>,
 }
 
-/// Older daemons do not report it, so any running database may respond.
-const fn assume_response() -> bool {
-    true
-}
-
 impl Sample {
     /// Whether the database responds. If so, it may hold a vote or serve reads even if it is unhealthy.
     pub const fn responds(&self) -> bool {
@@ -97,12 +90,12 @@ pub struct Remarks {
     /// Why the database is unhealthy: its last response, or the error that prevented one.
     #[serde(rename = "unwell")]
     pub unhealthy_reason: Option<String>,
-    /// Whether the database recently exited outside a planned restart. Null from an older daemon.
-    pub has_crashed: Option<bool>,
-    /// How often the host has seen the current binary crash since a plan started it. Null from an older daemon.
-    pub crashes: Option<u32>,
-    /// Whether the host rolls the node back when its process next exits. Null from an older daemon.
-    pub rolls_back_at_exit: Option<bool>,
+    /// Whether the database recently exited outside a planned restart.
+    pub has_crashed: bool,
+    /// How often the host has seen the current binary crash since a plan started it.
+    pub crashes: u32,
+    /// Whether the host rolls the node back when its process next exits.
+    pub rolls_back_at_exit: bool,
     /// The process manager that runs the database.
     pub manager: Option<String>,
     /// Configuration changes that take effect at the next planned restart.
@@ -117,33 +110,33 @@ pub struct Remarks {
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
-    /// Whether the host will end that problem itself. Null without a fence, and from an older daemon.
-    pub is_problem_passing: Option<bool>,
-    /// Whether exported secrets wait for an operator to unseal the vault. Null from an older daemon.
-    pub awaits_unsealing: Option<bool>,
-    /// Why the host keeps clients out after a failed restart. Null from an older daemon.
+    /// Whether the host will end that problem itself.
+    pub is_problem_passing: bool,
+    /// Whether exported secrets wait for an operator to unseal the vault.
+    pub awaits_unsealing: bool,
+    /// Why the host keeps clients out after a failed restart. Null if it does not.
     pub fence_cause: Option<FenceCause>,
     /// The result of the last update's rehearsal. Null after a rollback plan or a daemon restart.
     pub rehearsal: Option<String>,
     /// How long a restart takes, according to the last rehearsal. Null if it ran no trial.
     pub restart_ms: Option<u64>,
     /// The real time of the last planned restart, or the forecast of a later rehearsal if that is longer.
-    /// Null without either, and from an older daemon.
+    /// Null without either.
     pub expected_restart_ms: Option<u64>,
     /// How long the rehearsal of a rollback would take. Null until a rehearsal has run a trial.
     pub rollback_rehearsal_ms: Option<u64>,
     /// How long the restart of a rollback would take. Null until the daemon has timed or forecast a restart.
     pub rollback_restart_ms: Option<u64>,
-    /// Whether the host expects to skip the waits for a load balancer. Null from an older daemon.
-    pub skips_balancer_waits: Option<bool>,
-    /// Whether all load balancers acknowledge the node's readiness, which ends the waits for them. Null from an older daemon.
-    pub balancers_acknowledge: Option<bool>,
+    /// Whether the host expects to skip the waits for a load balancer.
+    pub skips_balancer_waits: bool,
+    /// Whether all load balancers acknowledge the node's readiness, which ends the waits for them.
+    pub balancers_acknowledge: bool,
     /// Whether PM2's saved list names the node's private copy, while PM2 itself starts the shared file.
-    /// The host undoes that within seconds of a plan's end. Null from an older daemon.
-    pub has_saved_list_edit: Option<bool>,
-    /// Why a reboot may leave the running database down, with the remedy. Null from an older daemon.
+    /// The host undoes that within seconds of a plan's end.
+    pub has_saved_list_edit: bool,
+    /// Why a reboot may leave the running database down, with the remedy.
     pub boot_warning: Option<String>,
-    /// The addresses in the running Aegis server's `--peers`. Null if none is running, and from an older daemon.
+    /// The addresses in the running Aegis server's `--peers`. Null if none is running.
     pub peers: Option<Vec<String>>,
     /// Whether a rehearsal is running now.
     pub rehearsing: bool,
@@ -160,7 +153,7 @@ impl FenceCause {
         let remarks = &mut sample.remarks;
         let is_under_review = matches!(self, Self::NoResponse | Self::Checking);
         remarks.fence_cause = Some(self);
-        remarks.is_problem_passing = Some(is_under_review && remarks.problem.is_none());
+        remarks.is_problem_passing = is_under_review && remarks.problem.is_none();
         let text = match sample.healthy {
             true => &mut remarks.problem,
             false => &mut remarks.unhealthy_reason,
@@ -173,11 +166,11 @@ impl FenceCause {
 }
 
 impl Remarks {
-    pub fn pace(&self) -> Pace {
+    pub const fn pace(&self) -> Pace {
         Pace {
             restart_ms: self.restart_ms,
-            skips_balancer_waits: self.skips_balancer_waits == Some(true),
-            balancers_acknowledge: self.balancers_acknowledge == Some(true),
+            skips_balancer_waits: self.skips_balancer_waits,
+            balancers_acknowledge: self.balancers_acknowledge,
         }
     }
 
@@ -194,35 +187,6 @@ impl Remarks {
             restart_ms: self.rollback_restart_ms.or(self.restart_ms),
             ..self.pace()
         }
-    }
-
-    pub fn awaits_unsealing(&self) -> bool {
-        let from_text = || {
-            self.problem
-                .as_deref()
-                .is_some_and(released_text::awaits_unsealing)
-        };
-        self.awaits_unsealing.unwrap_or_else(from_text)
-    }
-
-    pub fn is_problem_passing(&self) -> bool {
-        let from_text = || {
-            self.problem
-                .as_deref()
-                .is_some_and(released_text::is_problem_passing)
-        };
-        self.is_problem_passing.unwrap_or_else(from_text)
-    }
-
-    /// Says why the host keeps clients out, if it does.
-    pub fn describe_fence(&self) -> Option<String> {
-        if let Some(cause) = self.fence_cause {
-            return Some(cause.to_string());
-        }
-        let mut texts = self.problem.iter().chain(&self.unhealthy_reason);
-        texts
-            .find_map(|text| released_text::fence_cause(text))
-            .map(str::to_owned)
     }
 }
 
@@ -259,8 +223,7 @@ pub struct Host {
     pub disk_fault: Option<Arc<DiskFault>>,
     /// The CA rotation step that the host has completed, according to its newest sample.
     pub ca_rotation_step: Option<ca_rotation::Step>,
-    /// The log index that the host's member had applied at that sample. Older daemons do not report
-    /// it.
+    /// The log index that the host's member had applied at that sample.
     pub applied: Option<u64>,
     /// Whether the database is known to run without a data directory.
     pub is_in_memory: bool,

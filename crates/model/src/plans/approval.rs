@@ -67,7 +67,7 @@ pub fn maintenance_statement(
         .iter()
         .flat_map(|hook| ["hook ", hook.as_str(), "\n"])
         .collect();
-    // Members at cluster version 2 verify the statement without these lines.
+    // Only the restore of a copy needs approval for its data policy.
     let data = data.filter(|data| data.restore_copy.is_some());
     let data = data.map(DataPolicy::statement_lines).unwrap_or_default();
     let data: String = data.into_iter().map(|line| line + "\n").collect();

@@ -11,7 +11,6 @@ use super::deadlines::{Deadlines, InFlight};
 use super::plan::Plan;
 use super::strategy::Strategy;
 use crate::base::duration::Millis;
-use crate::base::version::Cluster;
 
 /// A field of a plan's deadlines that concerns load balancers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -49,39 +48,26 @@ impl BalancerWait {
 
 /// Returns the waits that a request sets to their default value. The plan must record them, because
 /// the resulting `deadlines` do not show that.
-pub fn kept(request: &Value, deadlines: &Deadlines, version: Cluster) -> BTreeSet<BalancerWait> {
-    let is_kept = |wait: &BalancerWait| {
-        version >= Cluster::FIFTH
-            && request.get(wait.field()).is_some()
-            && wait.is_default(deadlines)
-    };
+pub fn kept(request: &Value, deadlines: &Deadlines) -> BTreeSet<BalancerWait> {
+    let is_kept =
+        |wait: &BalancerWait| request.get(wait.field()).is_some() && wait.is_default(deadlines);
     BalancerWait::ALL.into_iter().filter(is_kept).collect()
-}
-
-pub fn min_cluster_version(kept: &BTreeSet<BalancerWait>) -> Cluster {
-    if kept.is_empty() {
-        Cluster::FIRST
-    } else {
-        Cluster::FIFTH
-    }
 }
 
 /// Returns the waits that a host without a balancer may skip. A plan's hook may drive a balancer,
 /// but is no reason to wait for a pool's connections.
-pub fn optional(plan: &Plan, version: Cluster) -> BTreeSet<BalancerWait> {
-    optional_under(&plan.strategy, &plan.kept_waits, version)
+pub fn optional(plan: &Plan) -> BTreeSet<BalancerWait> {
+    optional_under(&plan.strategy, &plan.kept_waits)
 }
 
 /// Returns the `optional` waits of a plan that does not exist yet.
 pub fn optional_under(
     strategy: &Strategy,
     kept: &BTreeSet<BalancerWait>,
-    version: Cluster,
 ) -> BTreeSet<BalancerWait> {
     let deadlines = &strategy.deadlines;
     let is_optional = |wait: &BalancerWait| {
-        version >= Cluster::FIFTH
-            && (strategy.hooks.is_empty() || *wait == BalancerWait::Drain)
+        (strategy.hooks.is_empty() || *wait == BalancerWait::Drain)
             && wait.is_default(deadlines)
             && !kept.contains(wait)
             && (*wait != BalancerWait::Drain || deadlines.in_flight == InFlight::Drain)

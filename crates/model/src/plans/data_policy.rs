@@ -11,7 +11,6 @@ use utoipa::ToSchema;
 
 use crate::base::copy_id::CopyId;
 use crate::base::ids::NodeName;
-use crate::base::version::Cluster;
 
 /// A pseudo data model for the files that no model claims.
 pub const OTHER_FILES: &str = "other-files";
@@ -106,19 +105,6 @@ impl DataPolicy {
 
     pub fn is_default(&self) -> bool {
         *self == Self::default()
-    }
-
-    /// Returns the lowest cluster protocol version in which a Raft command may carry this policy.
-    pub fn min_cluster_version(&self) -> Cluster {
-        if self.accept_loss_on.is_some() {
-            Cluster::SEVENTH
-        } else if self.restore_copy.is_some() || self.review.is_some() {
-            Cluster::THIRD
-        } else if self.is_default() {
-            Cluster::FIRST
-        } else {
-            Cluster::SECOND
-        }
     }
 
     /// Returns the policy that one node applies.

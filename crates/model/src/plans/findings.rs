@@ -1,9 +1,9 @@
 //! What a node's data checks have found, in the form that reports, plans and the API carry.
 
+use std::iter::repeat;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-
-use crate::released_text;
 
 /// In `FindingKind::Forgets`, if the database has users.
 pub const LOGINS: &str = "logins";
@@ -74,19 +74,14 @@ impl NodeFinding {
         Self::new(FindingKind::Forgets { data }, text)
     }
 
-    /// Pairs stored texts with their kinds. Released builds, and clusters below version 7, store no kinds.
+    /// Pairs texts with their kinds. A text without one is shown in full.
     pub fn join(texts: &[String], kinds: &[FindingKind]) -> Vec<Self> {
-        let finding = |(index, text): (usize, &String)| {
-            let kind = kinds.get(index).cloned();
-            Self::new(
-                kind.unwrap_or_else(|| released_text::finding_kind(text)),
-                text,
-            )
-        };
-        texts.iter().enumerate().map(finding).collect()
+        let kinds = kinds.iter().cloned().chain(repeat(FindingKind::Notice));
+        let pairs = kinds.zip(texts);
+        pairs.map(|(kind, text)| Self::new(kind, text)).collect()
     }
 
-    /// Returns the two lists that `join` reads. The texts keep the field that released builds know.
+    /// Returns the two lists that `join` reads, which is how findings are stored.
     pub fn split(findings: Vec<Self>) -> (Vec<String>, Vec<FindingKind>) {
         findings.into_iter().map(|it| (it.text, it.kind)).unzip()
     }

@@ -8,7 +8,7 @@ pub struct Hold {
     pub reason: String,
     /// When the hold expires, in milliseconds since the Unix epoch.
     pub until_wall_ms: u64,
-    /// When the hold was placed. From cluster version 5.
+    /// When the hold was placed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since_wall_ms: Option<u64>,
 }

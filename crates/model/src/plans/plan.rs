@@ -143,8 +143,8 @@ pub struct Plan {
     /// The state snapshot taken before the first node is updated, if the strategy requires one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotId>,
-    /// The data checks to run and the losses to accept. `None` if the plan started before cluster
-    /// version 2, and so runs without data checks.
+    /// The data checks to run and the losses to accept. `None` if the plan has no data checks, as in
+    /// a drain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataPolicy>,
     /// The data policy that the operator gave when rolling this plan back while it was active.
@@ -154,7 +154,7 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub kept_waits: BTreeSet<BalancerWait>,
     /// The plan is paused for a loss or for failing statements, which only keeps it from the next node
-    /// (R23). Needs cluster version 7.
+    /// (R23).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused_for_alarm: bool,
 }

@@ -199,10 +199,10 @@ pub struct Progress {
     /// What the data checks found on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_notes: Vec<String>,
-    /// The kind of each note. Needs cluster version 7.
+    /// The kind of each note.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub data_kinds: Vec<super::findings::FindingKind>,
-    /// What those notes or the host's failure imply. Needs cluster version 5.
+    /// What those notes or the host's failure imply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outlook: Option<crate::plans::outlook::Outlook>,
     /// The host's latest judgement of clients' statements on the release.
@@ -211,11 +211,11 @@ pub struct Progress {
     /// The plan has paused for that judgement, and does not do so again.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub paused_for_statements: bool,
-    /// The crashes that the host has seen during the plan. Needs cluster version 7.
+    /// The crashes that the host has seen during the plan.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub crashes: u32,
     /// The database has exited without a confirmed save during the plan, so no comparison shows that
-    /// it has all its data (R24). Needs cluster version 7.
+    /// it has all its data (R24).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unsaved_exit: bool,
 }

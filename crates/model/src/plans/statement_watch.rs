@@ -2,7 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::version::Cluster;
 use crate::plans::plan::{Canary, Plan};
 
 /// For how long a host watches the statements on its updated node.
@@ -16,13 +15,10 @@ pub enum Watch {
 }
 
 impl Watch {
-    pub fn of(plan: Option<&Plan>, version: Cluster) -> Self {
+    pub fn of(plan: Option<&Plan>) -> Self {
         let is_rolling =
             |plan: &&Plan| plan.is_update() && plan.status.is_active() && plan.rollback.is_none();
-        match plan
-            .filter(is_rolling)
-            .filter(|_| version >= Cluster::FIFTH)
-        {
+        match plan.filter(is_rolling) {
             None => Self::Off,
             Some(plan) if plan.strategy.canary > 0 && plan.canary != Canary::Passed => Self::Canary,
             Some(_) => Self::Soak,

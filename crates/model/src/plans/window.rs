@@ -10,7 +10,6 @@ use jiff::tz::TimeZone;
 use jiff::{Span, Timestamp};
 
 use crate::base::text::{described_as_text, serde_as_text};
-use crate::base::version::Cluster;
 
 const DAYS: [&str; 7] = [
     "monday",
@@ -74,12 +73,6 @@ impl Window {
             MINUTES_PER_DAY + self.end_minute - self.start_minute
         };
         minutes * MINUTE_MS
-    }
-
-    pub fn min_cluster_version(&self) -> Cluster {
-        self.zone
-            .as_ref()
-            .map_or(Cluster::FIRST, |_| Cluster::SECOND)
     }
 
     /// Describes the window with its time zone, such as `daily 02:00-04:00 (UTC)`.

@@ -25,8 +25,7 @@ pub struct SharingPolicy {
     pub enabled: bool,
 }
 
-/// The published policies. The default is never stored, so that the state's digest matches that of
-/// members below cluster version 3.
+/// The published policies.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Distribution {
     pub discovery: DiscoveryPolicy,

@@ -27,7 +27,7 @@ use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::version::is_below;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
@@ -43,32 +43,15 @@ const ATTEMPTS_MAX: u32 = 3;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataEffect {
     /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
-    Rehearse(#[serde(serialize_with = "serialize_for_ledger")] DataTask),
+    Rehearse(DataTask),
     /// Shuts clients out, counts the data and decides what to restore. Fails if data would be lost.
-    Protect(#[serde(serialize_with = "serialize_for_ledger")] DataTask),
+    Protect(DataTask),
     /// Counts the data again. A `Permanent` failure means that data is missing.
     Compare,
     /// Delivers the stored writes, and lets clients and peers reach the database again. It also
     /// confirms that the ledger has the losses that `Compare` reported, and collects the result of
     /// the start's own commands. A `Permanent` failure means that one of them failed.
     Replay,
-}
-
-/// Adds a field that daemons of cluster version 2 require. The ledger stores the running effect, so
-/// such a daemon could otherwise not start after a downgrade. `false` makes it assume that clients
-/// may have written.
-fn serialize_for_ledger<S: Serializer>(task: &DataTask, serializer: S) -> Result<S::Ok, S::Error> {
-    #[derive(Serialize)]
-    struct Stored<'a> {
-        #[serde(flatten)]
-        task: &'a DataTask,
-        is_quiesced: bool,
-    }
-    let stored = Stored {
-        task,
-        is_quiesced: false,
-    };
-    stored.serialize(serializer)
 }
 
 /// The output of a successful data effect.
@@ -398,7 +381,6 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         is_irreversible,
         rollback_target,
         policy: intent.data_policy.clone()?,
-        cannot_record_loss: applied.is_some_and(|applied| applied.cannot_record_loss),
         start_timeout: intent.deadlines.verify,
         stop_timeout: intent.deadlines.stop,
     })
@@ -442,29 +424,5 @@ mod tests {
         assert!(!DataOutcome::from_rehearsal(&loss, &task).pause);
         let wait = Finding::of_wait(70_000);
         assert!(DataOutcome::from_rehearsal(wait.as_slice(), &task).pause);
-    }
-
-    #[test]
-    fn stored_effect_has_the_fields_that_older_daemons_require() {
-        let task = DataTask::recovery(Digest::of(b"old"));
-        for (name, effect) in [
-            ("Rehearse", DataEffect::Rehearse(task.clone())),
-            ("Protect", DataEffect::Protect(task)),
-        ] {
-            let stored = serde_json::to_value(&effect).unwrap();
-            for field in [
-                "generation",
-                "target",
-                "is_rollback",
-                "needs_no_copy",
-                "policy",
-                "start_timeout",
-                "stop_timeout",
-            ] {
-                assert!(stored[name].get(field).is_some(), "{name} lacks {field}");
-            }
-            assert_eq!(stored[name]["is_quiesced"], false);
-            assert_eq!(DataEffect::deserialize(stored).unwrap(), effect);
-        }
     }
 }

@@ -247,8 +247,6 @@ fn is_reversible_attempt(context: &StepContext) -> bool {
 
 /// Schedules the rollback that was just refused, if it was automatic and the node has failed.
 fn schedule(context: &mut StepContext) {
-    let applied = context.memory.applied.as_ref();
-    let is_allowed = applied.is_some_and(|it| it.handles_late_failures);
     let Some((work, probe)) = context.work().zip(context.memory.probe.as_ref()) else {
         return;
     };
@@ -262,7 +260,7 @@ fn schedule(context: &mut StepContext) {
     };
     let has_failed = *is_unhealthy || context.ledger.crash_count() > 0;
     // One node of a hard fork must not change its version alone.
-    let is_possible = is_allowed && has_failed && !work.intent.hard_fork;
+    let is_possible = has_failed && !work.intent.hard_fork;
     let failed = probe.database.installed;
     if let Some(failed) = failed.filter(|it| is_possible && *it != target.digest) {
         context.ledger.rollback_at_exit = Some(RollbackAtExit {

@@ -75,7 +75,7 @@ fn count_crash(context: &mut StepContext, expected: Process, probe: &HealthProbe
 /// Has the exit recorded in the node's plan, if one is active.
 pub(super) fn report_unsaved(context: &mut StepContext, exit: UnsavedExit) {
     let applied = context.memory.applied.as_ref();
-    if applied.is_some_and(|it| it.is_plan_active && it.handles_late_failures) {
+    if applied.is_some_and(|it| it.is_plan_active) {
         reports::report(context, Report::Noticed(Notice::Exited(exit)));
     }
 }

@@ -133,8 +133,5 @@ pub(super) fn report_own_fault(context: &mut StepContext) {
 fn spare_release(context: &mut StepContext, why: &'static str) {
     let findings = vec![NodeFinding::notice(why)];
     reports::report(context, Report::data(findings, false));
-    let applied = context.memory.applied.as_ref();
-    if applied.is_some_and(|it| it.can_report_own_fault) {
-        reports::report(context, Report::SteppedAside);
-    }
+    reports::report(context, Report::SteppedAside);
 }

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::Generation;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::intent::{Intent, Permit};
 use aegis_updates_model::fleet::node::{Node, ReportedResult};
@@ -117,16 +116,6 @@ pub struct AppliedState {
     pub others_unverified: bool,
     /// The duration of an operator's drain has elapsed.
     pub drain_over: bool,
-    /// The cluster version is too old for `Notice::DataLost`.
-    #[serde(default)]
-    pub cannot_record_loss: bool,
-    /// The cluster version allows `Report::SteppedAside`.
-    #[serde(default)]
-    pub can_report_own_fault: bool,
-    /// The cluster version allows `Notice::Exited`, and no daemon can be downgraded to one that would
-    /// leave the start lock of `exit_rollback` in place.
-    #[serde(default)]
-    pub handles_late_failures: bool,
     /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
     #[serde(default)]
     pub spread: Spread,
@@ -308,7 +297,6 @@ impl AppliedState {
         node: &Node,
         plan: Option<&Plan>,
         drain_over: bool,
-        version: Cluster,
         all_nodes: impl Iterator<Item = &'a Node>,
     ) -> Self {
         let is_plan_active = plan.is_some_and(|plan| plan.status.is_active());
@@ -319,10 +307,7 @@ impl AppliedState {
                 .map_or(Spread::Local, |plan| {
                     Spread::around(&node.name, plan, all_nodes)
                 }),
-            cannot_record_loss: version < Cluster::THIRD,
-            can_report_own_fault: version >= Cluster::SIXTH,
-            handles_late_failures: version >= Cluster::SEVENTH,
-            statements: Watch::of(plan, version),
+            statements: Watch::of(plan),
             others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,
             intent: node.intent.clone(),

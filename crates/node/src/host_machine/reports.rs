@@ -86,7 +86,7 @@ pub(super) const fn loss_in(observation: &Observation) -> Option<&LostData> {
 /// Returns the losses in the outbox that the cluster lacks, although it has applied their sequence
 /// numbers. A ledger from an older disk image reuses numbers, so a number is no evidence of delivery.
 pub(super) fn missed_losses(context: &StepContext, applied: &AppliedState) -> Vec<LostData> {
-    if applied.cannot_record_loss || applied.losses.len() >= LOSSES_MAX {
+    if applied.losses.len() >= LOSSES_MAX {
         return Vec::new();
     }
     let is_recorded = |loss: &LostData| {
@@ -279,9 +279,8 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
                 | Report::SteppedAside
                 | Report::Finished { .. }
         );
-        let is_open_loss =
-            is_loss(pending) && applied.as_ref().is_none_or(|it| !it.cannot_record_loss);
-        let is_kept = pending.sequence != sequence || (is_essential && is_awaited) || is_open_loss;
+        let is_kept =
+            pending.sequence != sequence || (is_essential && is_awaited) || is_loss(pending);
         // As in `prune_outbox`, a notice must repeat the state in a dropped answer.
         if !is_kept && matches!(pending.report, Report::Finished { .. }) {
             context.ledger.reported = None;

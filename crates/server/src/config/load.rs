@@ -10,8 +10,9 @@ use serde::Deserialize as _;
 use toml::{Table, Value};
 
 use super::Config;
-use super::compat::fill_defaults;
+use super::defaults::fill_defaults;
 use super::merged::MergedValue;
+use super::migration::migrate;
 
 /// `AEGIS_UPDATES_LISTEN__API` overrides `api` in `[listen]`.
 const PREFIX: &str = "AEGIS_UPDATES_";
@@ -62,6 +63,15 @@ pub fn parse(
     source: &str,
     variables: impl IntoIterator<Item = (String, String)>,
 ) -> Result<Config, Error> {
+    let config = deserialize(text, source, variables)?;
+    Ok(fill_defaults(migrate(config)))
+}
+
+fn deserialize(
+    text: &str,
+    source: &str,
+    variables: impl IntoIterator<Item = (String, String)>,
+) -> Result<Config, Error> {
     let mut variables: Vec<_> = variables
         .into_iter()
         .filter(|(name, _)| name.starts_with(PREFIX) && name.contains(NESTING))
@@ -69,8 +79,7 @@ pub fn parse(
     variables.sort();
     if variables.is_empty() {
         // Deserialize directly from the text, so that errors include a line number.
-        let config = toml::from_str(text).map_err(|error| convert_error(source, &error))?;
-        return Ok(fill_defaults(config));
+        return toml::from_str(text).map_err(|error| convert_error(source, &error));
     }
     let table: Table = toml::from_str(text).map_err(|error| convert_error(source, &error))?;
     let mut merged = MergedValue::from(Value::Table(table));
@@ -79,8 +88,7 @@ pub fn parse(
     }
     let names: Vec<_> = variables.iter().map(|(name, _)| name.as_str()).collect();
     let sources = format!("{source} with {}", names.join(", "));
-    let config = Config::deserialize(merged).map_err(|error| convert_error(&sources, &error))?;
-    Ok(fill_defaults(config))
+    Config::deserialize(merged).map_err(|error| convert_error(&sources, &error))
 }
 
 /// Sets the key that `variable` names, creating its parent tables as needed.

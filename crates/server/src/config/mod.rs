@@ -1,20 +1,21 @@
 //! The daemon's TOML configuration file: its keys, defaults and validation.
 //!
 //! This module and `database` define the types. `load` parses the file and applies overrides from
-//! environment variables, `compat` fills in defaults for older files, and `check` validates the
-//! result. The `aegis-updates config` command is in the root crate, in `src/config/command.rs`.
+//! environment variables, `migration` converts older files, `defaults` fills in the defaults that
+//! depend on other keys, and `check` validates the result. The `aegis-updates config` command is in
+//! the root crate, in `src/config/command.rs`.
 //!
 //! `example.toml` documents every key and is the source of the configuration reference, so a new
 //! key must be added there too.
 
 pub mod check;
-#[doc(hidden)]
-pub mod compat;
 pub mod database;
+pub mod defaults;
 pub mod environment;
 pub mod example;
 pub mod load;
 mod merged;
+mod migration;
 #[cfg(test)]
 mod tests;
 
@@ -181,8 +182,8 @@ pub enum LogFormat {
     Json,
 }
 
-// `Eq` is part of the released API. It cannot be derived, because the bounds in `checks` are
-// floats. Equality is still reflexive unless a bound is `nan`.
+// `Eq` cannot be derived, because the bounds in `checks` are floats. Equality is still reflexive
+// unless a bound is `nan`.
 impl Eq for Config {}
 
 impl Config {

@@ -177,6 +177,12 @@ fn advertised_database_address_must_not_be_loopback() {
     let remote_members = ("AEGIS_UPDATES_LISTEN__MEMBERS", "192.0.2.1:7461");
     let inferred = read(EXAMPLE, &[remote_members]).expect("the configuration should parse");
     assert_eq!(inferred.database.told_address(), "http://192.0.2.1:9090");
+    let by_name = (
+        "AEGIS_UPDATES_LISTEN__MEMBERS_ADVERTISED",
+        "db1.example:7461",
+    );
+    let inferred = read(EXAMPLE, &[by_name]).expect("the configuration should parse");
+    assert_eq!(inferred.database.told_address(), "http://db1.example:9090");
     let loopback = (
         "AEGIS_UPDATES_DATABASE__ADDRESS_ADVERTISED",
         "http://127.0.0.1:9090",

@@ -68,7 +68,6 @@ impl ClusterLink for AgentLink {
             node,
             plan,
             expiry.is_some_and(has_expired),
-            state.head.version,
             state.nodes.values(),
         ))
     }
@@ -93,8 +92,7 @@ impl ClusterLink for AgentLink {
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {
         let state = self.member_service.replica().state();
         let plan = state.active_plan_of(&self.node);
-        plan.map(|plan| balancer_waits::optional(plan, state.head.version))
-            .unwrap_or_default()
+        plan.map(balancer_waits::optional).unwrap_or_default()
     }
 
     fn will_apply_drift(&self) -> bool {

@@ -19,8 +19,7 @@ use aegis_updates_cluster::state_machine::{apply, managed_state, persistence, sn
 use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, SnapshotId};
-use aegis_updates_model::base::msgpack::INITIAL_CAPACITY;
-use aegis_updates_model::base::{msgpack, version};
+use aegis_updates_model::base::msgpack::{self, INITIAL_CAPACITY};
 use aegis_updates_raft::application::{
     Application, Applied, Column, EntryContext, EntryKind, RestoreError, Row, StoredRow,
 };
@@ -34,7 +33,7 @@ use super::service::{CapturedState, JournalCursor};
 use crate::migration::{self, checkpoint};
 
 /// The first byte of a submission's payload, which identifies its encoding. A migration checkpoint
-/// uses 2. A new encoding gets a new number, and may be written only once every member can read it.
+/// uses 2.
 const LAYOUT: u8 = 1;
 
 /// Applies committed entries to the state in `PublishedState`.
@@ -167,7 +166,7 @@ impl PublishedState {
 }
 
 impl StateMachine {
-    /// Applies a checkpoint, the log entry that ends a migration from an older stored format.
+    /// Applies an entry of the checkpoint that ends a migration.
     fn apply_checkpoint(&self, position: Position, payload: &[u8]) -> Applied {
         let mut state = State::clone(&self.published.state());
         match checkpoint::apply(&mut state, position, payload) {
@@ -233,22 +232,16 @@ impl Application for StateMachine {
                 let joint = membership.voters.len() > 1;
                 apply::apply_membership(state, position, &voters, &members, joint)
             }
-            EntryKind::Normal { .. } => {
-                let applied = apply_payload(state, position, payload);
-                // Stop at an unsupported cluster version, or this member's state could diverge.
-                let supported = version::Supported::THIS_BUILD.check(state.head.version);
-                let supported = supported.map_err(anyhow::Error::from);
-                match applied.and_then(|applied| supported.map(|()| applied)) {
-                    Ok((result, facts)) => {
-                        reply = encode_reply(&result);
-                        facts
-                    }
-                    Err(why) => {
-                        self.fatal.trip(format!("entry {}: {why:#}", entry.index));
-                        return Applied::default();
-                    }
+            EntryKind::Normal { .. } => match apply_payload(state, position, payload) {
+                Ok((result, facts)) => {
+                    reply = encode_reply(&result);
+                    facts
                 }
-            }
+                Err(why) => {
+                    self.fatal.trip(format!("entry {}: {why:#}", entry.index));
+                    return Applied::default();
+                }
+            },
         };
         self.capture_snapshot(state, entry.index);
         let rows = facts.iter().map(journal_row).collect();
@@ -375,19 +368,16 @@ pub fn decode_reply(bytes: &[u8]) -> Result<Result<Reply, Refusal>, rmp_serde::d
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
-    use aegis_updates_cluster::state_machine::commands::{
-        Command, CreateToken, RaiseVersion, Settings, Tick,
-    };
+    use aegis_updates_cluster::state_machine::commands::{Command, CreateToken, Settings, Tick};
     use aegis_updates_cluster::state_machine::state::Cluster;
     use aegis_updates_model::access::principal::Principal;
     use aegis_updates_model::access::token::Permission;
+    use aegis_updates_model::base::version;
     use serde_json::json;
 
     use super::*;
 
-    const NEWER: version::Cluster = version::Cluster(version::Supported::THIS_BUILD.newest.0 + 1);
+    const NEWER: version::Cluster = version::Cluster(version::Cluster::CURRENT.0 + 1);
 
     fn entry(index: u64) -> EntryContext {
         EntryContext {
@@ -501,13 +491,17 @@ mod tests {
     }
 
     #[test]
-    fn raising_to_unsupported_version_stops_the_member() {
-        let raise = RaiseVersion {
-            to: Some(NEWER),
-            supported: BTreeMap::new(),
-        };
-        let raise = submission(Command::RaiseVersion(raise));
-        assert_fatal_entry(&encode_submission(&raise).unwrap());
+    fn unapplied_raise_of_the_version_changes_nothing() {
+        let known = submission(Command::Tick(Tick { previous_ms: 1 }));
+        let mut raise = serde_json::to_value(&known).unwrap();
+        raise["command"] = json!({ "RaiseVersion": { "to": 7, "supported": {} } });
+        let mut bytes = vec![LAYOUT];
+        rmp_serde::encode::write_named(&mut bytes, &raise).unwrap();
+        let (mut machine, published, fatal) = restored(&formed_state()).unwrap();
+        machine.apply(&entry(7), &bytes);
+        assert_eq!(fatal.reason(), None);
+        assert_eq!(published.state().head.applied, 7);
+        assert_eq!(published.state().head.version, version::Cluster::CURRENT);
     }
 
     #[test]
@@ -518,15 +512,5 @@ mod tests {
         let expected = format!("the cluster is at version {NEWER}");
         assert!(error.0.contains(&expected), "{error}");
         assert!(error.0.ends_with("start the newer daemon"), "{error}");
-    }
-
-    #[test]
-    fn missing_version_defaults_to_first() {
-        let state = formed_state();
-        let mut head = serde_json::to_value(&state.head).unwrap();
-        head.as_object_mut().unwrap().remove("version");
-        let row = (b"head".to_vec(), rmp_serde::to_vec_named(&head).unwrap());
-        let restored_state = persistence::restore(std::iter::once(row)).unwrap();
-        assert_eq!(restored_state.head.version, version::Cluster::FIRST);
     }
 }

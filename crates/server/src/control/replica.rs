@@ -15,7 +15,7 @@ use aegis_updates_api::member::Order;
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::commands::{
-    Apply, Change, Command, MarkNodeDown, OpenMembership, RaiseVersion, ReleaseSlot,
+    Change, Command, MarkNodeDown, OpenMembership, ReleaseSlot,
 };
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::snapshots::{configured_approvals, voter_names};
@@ -169,7 +169,6 @@ impl Replica {
         write: WriteRequest,
         deadline: Instant,
     ) -> Result<CommittedWrite, WriteError> {
-        self.check_cluster_version(&write.command)?;
         let mut backoff = RETRY_DELAY;
         loop {
             let mut applied = self.0.published.watch();
@@ -216,7 +215,6 @@ impl Replica {
         deadline: Instant,
     ) -> Result<CommittedWrite, WriteError> {
         let term = self.opened_term().ok_or(Unavailable::NoLeader)?;
-        self.check_cluster_version(&write.command)?;
         let mut write = write.clone();
         self.fill_leader_fields(term, &mut write.command);
         self.propose_in_term(term, write, deadline).await
@@ -239,22 +237,7 @@ impl Replica {
             && self.member().history().diverged_at.is_none()
     }
 
-    /// Rejects a command that needs a later cluster version. In the log, it would stop the members
-    /// that cannot decode it.
-    fn check_cluster_version(&self, command: &Command) -> Result<(), WriteError> {
-        let (asked, current) = (command.min_cluster_version(), self.state().head.version);
-        if asked > current {
-            Err(WriteError::Refused(Refusal::ClusterVersion {
-                asked,
-                current,
-            }))
-        } else {
-            Ok(())
-        }
-    }
-
-    /// Overwrites the fields that only the leader can know: whether a host is reachable, and which
-    /// cluster versions the daemons support.
+    /// Overwrites the fields that only the leader can know, such as whether a host is reachable.
     fn fill_leader_fields(&self, term: u64, command: &mut Command) {
         let (node, reachable_field) = match command {
             Command::ReleaseSlot(ReleaseSlot {
@@ -274,10 +257,6 @@ impl Replica {
                         .cloned()
                         .collect();
                 }
-                return;
-            }
-            Command::RaiseVersion(RaiseVersion { supported, .. }) => {
-                *supported = self.0.samples.supported(term);
                 return;
             }
             _ => return,
@@ -463,8 +442,9 @@ impl Replica {
         // parser.
         let records = rows.into_iter().map(|(_, row)| {
             let stored: Record<Value> = serde_json::from_slice(&row)?;
-            stored
-                .parse_fact(|fact| Fact::deserialize(fact).or_else(|_| migration::parse_fact(fact)))
+            stored.parse_fact(|fact| {
+                Fact::deserialize(fact).or_else(|_| migration::format_1::parse_fact(fact))
+            })
         });
         records.collect::<Result<_, _>>().map_err(io::Error::other)
     }

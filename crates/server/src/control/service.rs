@@ -146,7 +146,6 @@ pub trait MembershipService {
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
     /// Fails if the leader would refuse to remove `node` after promoting `promoted`. Changes nothing.
-    /// Needs cluster version 7.
     fn check_removal(
         &self,
         actor: Principal,

@@ -41,11 +41,9 @@ pub async fn open(replica: &Replica) -> bool {
         OpenTermStatus::Done => return true,
         OpenTermStatus::Due => {}
     }
-    // A state that was migrated from an older stored format must first be written to the log as a
-    // checkpoint. The term is opened on a later call.
+    // The term is opened on a later call.
     if state.head.migrated_at.is_some() {
-        let proposed =
-            checkpoint::propose(replica.member(), consensus.term, &state, PROPOSAL_TIMEOUT);
+        let proposed = checkpoint::propose(replica.member(), consensus.term, &state);
         if let Err(error) = proposed.await {
             tracing::warn!(%error, "the migration checkpoint was not committed; retrying");
         }

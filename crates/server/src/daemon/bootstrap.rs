@@ -16,7 +16,6 @@ use aegis_updates_model::access::secret::{JoinTicket, Secret};
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
-use aegis_updates_model::base::version;
 use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_raft::network::{JOIN, accepts_as_member, request_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
@@ -203,7 +202,6 @@ fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -
             ..Settings::default()
         },
         token: Some((ADMIN_TOKEN_NAME.to_owned(), token.hash())),
-        version: None,
     }
 }
 
@@ -235,7 +233,6 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
             observe_only: config.node.joins_watched,
         },
         csr_pem: pending_join.csr_pem.clone(),
-        supports: Some(version::Supported::THIS_BUILD),
         owned_by: marker::owner(config.database.install().swap_path())
             .ok()
             .flatten(),

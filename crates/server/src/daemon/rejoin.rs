@@ -66,7 +66,7 @@ impl FormerMember {
         if ca_digest.transpose()? != Some(ticket.ca_fingerprint) {
             return Err(member_error(&identity, config));
         }
-        stored_format::prepare(config)
+        stored_format::prepare_files(config)
             .map_err(|error| bootstrap::Error::Former(Error::Format(error)))?;
         let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
         let held_lock =
@@ -110,7 +110,7 @@ pub(crate) struct KeptLedger {
 impl KeptLedger {
     /// Returns `None` if there is nothing to reset.
     pub(crate) fn find(config: &Config, dirs: &DataDirectory) -> Result<Option<Self>, Error> {
-        stored_format::prepare(config).map_err(Error::Format)?;
+        stored_format::prepare_files(config).map_err(Error::Format)?;
         let file = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
         let ledger = file.load(&config.node.name).map_err(Error::Ledger)?;
         if ledger == Ledger::new(config.node.name.clone()) {

@@ -8,9 +8,7 @@ use std::future::pending;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use aegis_updates_cluster::state_machine::commands::{
-    Command, FormCluster, RecoverCluster, UpdateAddresses,
-};
+use aegis_updates_cluster::state_machine::commands::{Command, RecoverCluster, UpdateAddresses};
 use aegis_updates_cluster::state_machine::state;
 use aegis_updates_host::{
     Catalog, ClusterLink, DataPreview, HostPaths, LedgerFile, ReadinessState, ReadinessSwitch,
@@ -19,7 +17,6 @@ use aegis_updates_host_database::Adapter;
 use aegis_updates_host_os::{run_blocking, start_lock};
 use aegis_updates_host_release::{Inspector, Keyring, replace_with_copy};
 use aegis_updates_model::access::secret::JoinTicket;
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, Timing};
@@ -77,7 +74,8 @@ fn has_drain_hooks(config: &Config) -> bool {
 /// Runs the daemon until SIGTERM or SIGINT. It closes everything that it opened before returning.
 pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let dirs = DataDirectory::of(&config);
-    stored_format::prepare(&config).map_err(Error::Format)?;
+    stored_format::prepare(&config)
+        .map_err(|error| super::damage::explain(&config, Error::Format(error)))?;
     dirs.check_first_use().map_err(Error::Files)?;
     dirs.create().map_err(Error::Files)?;
     super::damage::check_before_start(&config)?;
@@ -147,19 +145,11 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     background_tasks.spawn(disk_monitor);
     clone_check::record_address(&config);
     background_tasks.spawn(super::reload::warn_of_unapplied_keys(path.clone()));
-    background_tasks.spawn({
-        let (config, cluster, replica) = (
-            config.clone(),
-            identity.cluster.clone(),
-            control.replica.clone(),
-        );
-        async move {
-            if !is_claimed {
-                ownership::claim_when_possible(&config, &cluster).await;
-            }
-            stored_format::record_when_finalized(config, replica).await;
-        }
-    });
+    if !is_claimed {
+        let (config, cluster) = (config.clone(), identity.cluster.clone());
+        background_tasks
+            .spawn(async move { ownership::claim_when_possible(&config, &cluster).await });
+    }
     listeners::serve(
         &mut servers,
         listeners,
@@ -496,13 +486,7 @@ async fn complete_bootstrap(
         if let Err(error) = replica.member().init(raft_node).await {
             tracing::debug!(%error, "skipped Raft initialization");
         }
-        // Set here and not by `cluster init`: only the build that applies the entry knows which
-        // versions it supports.
-        let version = Some(Supported::THIS_BUILD.newest);
-        let form = Command::FormCluster(FormCluster {
-            version,
-            ..form_command
-        });
+        let form = Command::FormCluster(form_command);
         propose_until(replica, form, |state| state.head.cluster.is_some()).await;
         tracing::info!(cluster = identity.cluster, "created the cluster");
     }

@@ -1,21 +1,27 @@
-//! Checks, migrates and records the stored format of a data directory, which is the version of its
-//! on-disk layout.
+//! Rejects a data directory that a newer release wrote, and migrates one of an earlier release.
 
 use aegis_updates_host::migrate_host_files;
-use aegis_updates_host_os::files::io_context;
-use aegis_updates_host_os::{json_file, run_blocking};
-use aegis_updates_model::base::version::Cluster;
-use aegis_updates_raft::store;
+use aegis_updates_host_os::json_file;
 
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
 use crate::config::Config;
-use crate::control::replica::Replica;
-use crate::migration::{self, Error, HostPaths};
+use crate::migration::format_1::{self, HostPaths};
+use crate::migration::{self, Error};
 
-/// Rejects a data directory that a newer release wrote, and migrates one in stored format 1. Call
-/// this before opening the Raft store or the ledger. Blocking.
+/// Call this before opening the Raft store or the ledger. Blocking.
 pub(crate) fn prepare(config: &Config) -> Result<(), Error> {
+    prepare_files(config)?;
+    let dirs = DataDirectory::of(config);
+    match Identity::load(&dirs.data_dir, &config.node.name) {
+        Ok(Some(identity)) => migration::convert_store(&dirs.raft, identity.store()),
+        // The caller reports an unreadable or foreign identity.
+        Ok(None) | Err(_) => Ok(()),
+    }
+}
+
+/// Like `prepare`, for a caller that discards the Raft store, which may be damaged. Blocking.
+pub(crate) fn prepare_files(config: &Config) -> Result<(), Error> {
     let dirs = DataDirectory::of(config);
     for directory in [
         &dirs.data_dir,
@@ -26,7 +32,7 @@ pub(crate) fn prepare(config: &Config) -> Result<(), Error> {
         json_file::check_directory(directory)?;
     }
     migrate_host_files(&dirs.data_checks(), &dirs.executor_lock())?;
-    if !migration::is_needed(&dirs.data_dir) {
+    if !format_1::is_needed(&dirs.data_dir) {
         return Ok(());
     }
     // The caller reports an unreadable or foreign identity, and nothing may change before that.
@@ -42,25 +48,5 @@ pub(crate) fn prepare(config: &Config) -> Result<(), Error> {
         supervisor: &dirs.supervisor,
         executor_lock: &dirs.executor_lock(),
     };
-    migration::run(&paths, identity.map(|identity| identity.store()))
-}
-
-/// Waits until an operator has raised the cluster version to 2 (`cluster finalize`), then writes
-/// the format number to the Raft store.
-/// Older daemons reject that number, so writing it earlier would prevent a downgrade.
-pub(crate) async fn record_when_finalized(config: Config, replica: Replica) {
-    let mut applied = replica.published().watch_index();
-    while replica.state().head.version < Cluster::SECOND {
-        if applied.changed().await.is_err() {
-            return;
-        }
-    }
-    let recorded = run_blocking(move || {
-        let raft = DataDirectory::of(&config).raft;
-        store::raise_format(&raft).map_err(io_context("record the stored format in", &raft))
-    });
-    // The store stays readable without the number, and the next start tries again.
-    if let Err(error) = recorded.await {
-        tracing::warn!(%error, source = %error.source, "failed to record the stored format; will retry at the next start");
-    }
+    format_1::run(&paths, identity.map(|identity| identity.store()))
 }

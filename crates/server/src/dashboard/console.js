@@ -1,8 +1,8 @@
 // Navigation and the read-only views: the roll history, one roll, and one node. The URL fragment selects the view.
 
 import {
-  $, Refused, addView, ask, canOperate, capital, causeOf, complain, element, few, fill, isUnreachable, line, logExcerpt, person,
-  read, told as formatDuration, track, tracks, withCode, zoneOf,
+  $, Refused, addView, ask, canOperate, capital, causeOf, complain, describeDaemon, element, few, fill, isUnreachable, line,
+  logExcerpt, person, read, told as formatDuration, track, tracks, withCode, zoneOf,
 } from "./page.js";
 import { isRoutine, summaryEntries } from "./summary.js";
 
@@ -334,7 +334,7 @@ async function nodeView(name) {
   const follower = node.voter ? "Follower" : "Learner";
   const previous = progress?.status === "Updated" ? progress.rollback_target?.version : null;
   const details = definitionList([
-    ["Status", node.reachable ? `${health}, ${rotation}` : "Daemon unreachable"],
+    ["Status", node.reachable ? `${health}, ${rotation}` : describeDaemon(name)],
     ["Raft role", node.leads ? "Leader" : follower],
     ["Zone", zoneOf(node)],
     ["Database version", node.version ?? "Unknown"],

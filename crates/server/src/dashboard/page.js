@@ -41,6 +41,8 @@ let crowd = 1;
 // What is known of the plan whose steps are drawn.
 let drawn = { plan: null, cursor: null, records: [] };
 let unreachable = new Set();
+/** @type {Map<string, ?string>} Whether each node's daemon is "older" or "newer" than this one. */
+let otherVersions = new Map();
 let members = { readAt: -Infinity, byName: new Map() };
 
 class Refused extends Error {
@@ -270,12 +272,15 @@ async function loadMembers({ nodes }) {
 const zoneOf = ({ labels, zone }) => labels.find((label) => label.startsWith("zone="))?.slice("zone=".length) ?? zone;
 /** @type {(name: string) => boolean} */
 const isUnreachable = (name) => unreachable.has(name);
+/** @type {(name: string) => string} Says why a daemon does not report. */
+const describeDaemon = (name) => (otherVersions.get(name) ? `Daemon is ${otherVersions.get(name)}` : "Daemon unreachable");
 
 /** A new leader has no reports at first, so a missing first report counts only once the cluster waits for it. */
 function findUnreachable({ nodes, waits, verdict }) {
   const isOverdue = (node) => !node.awaits_report || verdict === "no_quorum"
     || waits.some((wait) => wait.code === "daemon_silent" && wait.subject === node.node);
-  return new Set(nodes.filter((node) => node.in_balancer == null && isOverdue(node)).map((node) => node.node));
+  const isSilent = (node) => node.in_balancer == null && !node.other_version;
+  return new Set(nodes.filter((node) => isSilent(node) && isOverdue(node)).map((node) => node.node));
 }
 
 function showNodes({ nodes, verdict }, steps, isRolling) {
@@ -288,7 +293,7 @@ function showNodes({ nodes, verdict }, steps, isRolling) {
     const long = node.left_ms >= 1000 ? ` for another ${told(node.left_ms)}`
       : node.for_ms >= 1000 ? ` (${told(node.for_ms)})` : "";
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
-    const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? "Daemon unreachable";
+    const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? describeDaemon(node.node);
     const member = members.byName.get(node.node);
     const isLost = isUnreachable(node.node);
     const isLeader = member?.leads && !isLost && verdict !== "no_quorum";
@@ -487,6 +492,7 @@ async function look() {
     return followed(undefined, false);
   });
   unreachable = findUnreachable(summary);
+  otherVersions = new Map(summary.nodes.map((node) => [node.node, node.other_version]));
   showHeader(summary);
   $("link").href = `#${live ?? ""}`;
   showWaits(summary);
@@ -567,6 +573,6 @@ function addView(show) {
 }
 
 export {
-  $, Refused, addView, ask, canOperate, capital, causeOf, complain, element, few, fill, isUnreachable, line, logExcerpt, person,
-  read, told, track, tracks, withCode, zoneOf,
+  $, Refused, addView, ask, canOperate, capital, causeOf, complain, describeDaemon, element, few, fill, isUnreachable, line,
+  logExcerpt, person, read, told, track, tracks, withCode, zoneOf,
 };

@@ -1,7 +1,7 @@
 //! `Problem`, the error type of all handlers, and its conversions from rejected commands and from
 //! an unavailable cluster.
 
-use aegis_updates_api::problem::{self, DETAIL_ALIASES};
+use aegis_updates_api::problem;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
@@ -75,14 +75,7 @@ impl Problem {
 pub fn catalog() -> Value {
     let mut catalog = json!({});
     let mut add = |code: &str, status: StatusCode, fields: &[&str], remedy: &str| {
-        let aliases = DETAIL_ALIASES
-            .iter()
-            .filter(|(name, _)| fields.contains(name));
-        let details: Vec<_> = fields
-            .iter()
-            .chain(aliases.map(|(_, alias)| alias))
-            .collect();
-        catalog[code] = json!({ "status": status.as_u16(), "details": details, "remedy": remedy });
+        catalog[code] = json!({ "status": status.as_u16(), "details": fields, "remedy": remedy });
     };
     // Commands that the state machine rejects.
     for (code, kind, fields, remedy) in Refusal::CODES {
@@ -117,7 +110,7 @@ impl From<Unavailable> for Problem {
                 "restore a majority of the members; until then, read this member's state with `--consistency local` (`?consistency=local` in the API); for more than status, use this host's control socket without a token"
             }
             Unavailable::NoLeader => {
-                "retry in a second, after the leader election; if a majority of the members is permanently lost, stop the daemon on a surviving host and run `aegis-updates cluster recover` there"
+                "retry in a second, after the leader election; if this lasts, run `aegis-updates status`, which names the cause and the next step"
             }
             Unavailable::ShuttingDown => "send the request to another member",
         };

@@ -91,9 +91,6 @@ kinds! {
         "run `aegis-updates release list` to see the signed releases",
     BeyondTheEnd RANGE_NOT_SATISFIABLE "beyond_the_end"
         "request a range within the file",
-    // The route infers a plan, and there is not exactly one candidate.
-    NoPlanMeant CONFLICT "no_plan_meant"
-        "specify a plan by its ID, using the routes under /plans; run `aegis-updates plan list` to see the plans",
     JournalUnreadable INTERNAL_SERVER_ERROR "journal_unreadable"
         "read the journal from another member, and check this member's disk and its daemon's log",
     NoLog NOT_FOUND "no_log"

@@ -1,8 +1,7 @@
 //! Limits the length of each string in a JSON request body.
 //!
 //! Strings from requests are replicated, journaled and printed. Most have a stricter limit of their
-//! own, and this one covers the rest. It is not part of `apply`, because older members would skip
-//! it and diverge.
+//! own, and this one covers the rest.
 
 use serde_json::{Map, Value};
 

@@ -24,9 +24,9 @@ use super::middleware::auth::ListenerKind;
 use super::middleware::{auth, freshness};
 use super::route::Route;
 use super::routes::{
-    artifacts, cache, cluster, compat, edit, epochs, events, export, holds, journal, members,
-    nodes, plan_control, plans, policies, quarantine, records, releases, scopes, session,
-    snapshots, start_plan, tokens,
+    artifacts, cache, cluster, edit, epochs, events, export, holds, journal, members, nodes,
+    plan_control, plans, policies, quarantine, records, releases, scopes, session, snapshots,
+    start_plan, tokens, updates,
 };
 use super::state::ApiState;
 use super::{openapi, response_cache};
@@ -35,7 +35,7 @@ use crate::dashboard;
 /// Every route of the API. Each is declared next to its handler.
 pub static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let resources = [
-        compat::routes(),
+        updates::routes(),
         plans::routes(),
         events::routes(),
         plan_control::routes(),

@@ -1,114 +1,92 @@
-//! Migrates a daemon's data directory from the old on-disk format (format 1) to the current one.
+//! Converts the Raft store of an earlier release to this build's cluster version.
 //!
-//! The operator stops every daemon, installs this build and starts them again. The databases keep
-//! running. Each daemon migrates its own data directory before it opens anything else:
-//!
-//! 1. It converts the state rows and purges the applied Raft log, in one atomic write.
-//! 2. It converts the ledger and the CA key file.
-//! 3. It stops the old supervisor and records the database's
-//!    process for the new one.
-//! 4. It removes `resident/`, the old supervisor's directory, which only format 1 has.
-//!
-//! Every step can be repeated, and `resident/` is removed last, so a daemon that is killed at any
-//! point resumes at its next start. The first leader then commits a checkpoint, which makes the
-//! state identical on all members (see `checkpoint`).
+//! Each daemon converts its own store when it starts, before Raft opens it. Members of different
+//! versions do not talk to each other, so the hosts can be upgraded in any order. The first leader
+//! of this version then commits a `checkpoint`, which makes the state identical on all members.
 //!
 //! Two kinds of data are never rewritten and are converted when they are read: audit journal
 //! records, whose hashes cover their stored form, and log entries that were not yet applied.
+//!
+//! `format_1` also converts the other files of the first stored format.
 
 pub(crate) mod checkpoint;
-mod convert;
-mod supervisor;
+pub(crate) mod format_1;
 
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
-use aegis_updates_host::LedgerFile;
-use aegis_updates_host_os::files::io_context;
-use aegis_updates_host_os::{ExecutorLock, LockError, files, json_file};
-use aegis_updates_node::host_machine::Ledger;
-use aegis_updates_raft::store::{self, Identity, OpenError};
-use serde_json::Value;
+use aegis_updates_cluster::journal::record::Record;
+use aegis_updates_cluster::migration::{stored_version, upgrade};
+use aegis_updates_cluster::state_machine::persistence;
+use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::submission::Submission;
+use aegis_updates_cluster::state_machine::table::Stored;
+use aegis_updates_host_os::{LockError, files};
+use aegis_updates_model::base::msgpack;
+use aegis_updates_model::base::version::Cluster;
+use aegis_updates_raft::store::{self, Converted, Identity, OpenError};
+use serde_json::{Value, json};
 
-pub(crate) use self::convert::{parse_fact, parse_submission};
-use crate::daemon::own_files::OwnDirectory;
-
-/// The supervisor's directory in format 1.
-const OLD_SUPERVISOR_DIR: &str = "resident";
-
-/// The parts of a data directory that the migration changes.
-pub(crate) struct HostPaths<'a> {
-    pub data_dir: &'a Path,
-    pub raft: &'a Path,
-    pub ledger: &'a Path,
-    pub tls: &'a Path,
-    pub supervisor: &'a Path,
-    /// The lock file that a running daemon holds.
-    pub executor_lock: &'a Path,
-}
+const _: () = assert!(Cluster::CURRENT.0 == aegis_updates_raft::CLUSTER_VERSION);
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{0}: {cause}", cause = .0.source)]
     File(#[from] files::Error),
-    #[error("cannot migrate the data directory from stored format 1: {0}; stop that daemon first")]
+    #[error("cannot migrate the data directory: {0}; stop that daemon first")]
     InUse(#[from] LockError),
-    #[error("cannot migrate the data directory from stored format 1: {0}")]
+    #[error("cannot migrate the Raft store: {0}")]
     Store(#[from] OpenError),
 }
 
-/// Whether the data directory is in format 1, or its migration was interrupted.
-pub(crate) fn is_needed(data_dir: &Path) -> bool {
-    let directory = OwnDirectory::root(data_dir).join(OLD_SUPERVISOR_DIR);
-    data_dir.join(OLD_SUPERVISOR_DIR).is_dir() && !directory.is_foreign()
+/// Converts the Raft store in `directory`, unless it has this build's version. Blocking.
+pub(crate) fn convert_store(directory: &Path, member: Identity) -> Result<(), Error> {
+    convert_store_with(directory, member, |rows| {
+        Ok(persistence::restore(rows.into_iter())?)
+    })
 }
 
-/// Migrates a data directory. `member` is `None` if the host has not joined a cluster. Blocking.
-pub(crate) fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error> {
-    let _lock = ExecutorLock::try_acquire(paths.executor_lock)?;
-    tracing::info!(directory = %paths.data_dir.display(), "migrating from stored format 1");
-    // Converted before the first write, so that a damaged ledger leaves the directory unchanged.
-    let ledger = read_ledger(paths.ledger)?;
-    if let Some(member) = member {
-        store::rewrite_state(paths.raft, member, |rows| {
-            convert::state(rows).map_err(|error| io::Error::other(format!("{error:#}")))
-        })?;
-        store::raise_format(paths.raft)
-            .map_err(io_context("record the stored format in", paths.raft))?;
-    }
-    // Format 2 no longer uses this file.
-    files::remove_durably(&paths.raft.join("acknowledged"))?;
-    if let Some(ledger) = ledger {
-        LedgerFile::new(paths.ledger, paths.supervisor).save(&ledger)?;
-    }
-    add_certificate_to_ca_key(paths.tls)?;
-    let old_supervisor_dir = paths.data_dir.join(OLD_SUPERVISOR_DIR);
-    supervisor::take_over(&old_supervisor_dir, paths.supervisor)?;
-    let root = OwnDirectory::root(paths.data_dir);
-    root.join(OLD_SUPERVISOR_DIR).remove(&[])?;
-    files::sync_parent(&old_supervisor_dir)?;
-    tracing::info!("the data directory is migrated");
+/// `decode` reads the stored rows, whatever their cluster version.
+fn convert_store_with(
+    directory: &Path,
+    member: Identity,
+    decode: impl FnOnce(Vec<Stored>) -> anyhow::Result<State>,
+) -> Result<(), Error> {
+    let convert = |rows| convert_state(rows, decode);
+    let to_io_error = |error| io::Error::other(format!("{error:#}"));
+    store::migrate(directory, member, |rows| convert(rows).map_err(to_io_error))?;
     Ok(())
 }
 
-/// Returns the converted ledger, or `None` if there is none or it is already converted.
-fn read_ledger(directory: &Path) -> Result<Option<Ledger>, files::Error> {
-    let path = directory.join("ledger.json");
-    let stored = json_file::read::<Value>(&path)?;
-    // Only a format 2 ledger has a checksum.
-    let unconverted = stored.filter(|ledger| ledger.get("sha256").is_none());
-    let converted = unconverted.map(convert::ledger).transpose();
-    converted.map_err(|error| io_context("migrate", &path)(io::Error::other(error)))
+fn convert_state(
+    rows: Vec<Stored>,
+    decode: impl FnOnce(Vec<Stored>) -> anyhow::Result<State>,
+) -> anyhow::Result<Option<Converted>> {
+    let version = stored_version(&rows)?;
+    if version >= Some(Cluster::CURRENT) {
+        return Ok(None);
+    }
+    let mut state = decode(rows)?;
+    tracing::info!(from = %state.head.version, to = %Cluster::CURRENT, "migrating the Raft store");
+    upgrade(&mut state);
+    state.head.version = Cluster::CURRENT;
+    state.checkpoint.clear();
+    // The checkpoint of an earlier migration may be outstanding too.
+    state.head.migrated_at.get_or_insert(state.head.applied);
+    Ok(Some(Converted {
+        rows: persistence::all_rows(&state)?,
+        journal_end: Record::key(state.head.applied + 1, 0),
+    }))
 }
 
-/// In format 1, `ca.key` holds only the key. It now holds the CA's certificate, then the key.
-fn add_certificate_to_ca_key(tls: &Path) -> Result<(), files::Error> {
-    let path = tls.join("ca.key");
-    let key = files::read_if_present(&path)?;
-    let Some(key) = key.filter(|key| !key.starts_with(b"-----BEGIN CERTIFICATE")) else {
-        return Ok(());
-    };
-    let certificate_path = tls.join("ca.pem");
-    let certificate = fs::read(&certificate_path).map_err(io_context("read", &certificate_path))?;
-    files::write_durably(&path, &[certificate, key].concat(), 0o600)
+/// Parses the body of a log entry whose command or names only earlier releases wrote.
+pub(crate) fn parse_submission(body: &[u8]) -> Option<Submission> {
+    let mut entry: Value = msgpack::decode(body).ok()?;
+    let command = entry.get_mut("command")?;
+    format_1::rename_command(command);
+    // The migration has raised the version further. A tick changes only the clocks.
+    if command.get("RaiseVersion").is_some() {
+        *command = json!({ "Tick": { "previous_ms": 0 } });
+    }
+    serde_json::from_value(entry).ok()
 }

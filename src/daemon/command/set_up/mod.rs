@@ -17,7 +17,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 
 use aegis_updates_api::client::Client;
 use aegis_updates_api::summary::{Summary, Verdict};
-use aegis_updates_cli::commands::status;
+use aegis_updates_cli::output::status;
 use aegis_updates_cli::output::term::{self, note};
 use aegis_updates_cli::{Exit, Globals, output};
 use aegis_updates_model::access::secret::JoinTicket;

@@ -12,7 +12,6 @@ use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
@@ -293,16 +292,10 @@ fn estimate_omits_only_the_waits_that_hosts_skip() {
     let (state, view) = (&world.oracle.state, world.view(world.log.leader.unwrap()));
     let deadlines = Strategy::default().deadlines;
     let (grace, settle) = (deadlines.drain_grace.0, deadlines.ready_settle.0);
-    for (direct_hosts, kept, version, saved_ms) in [
-        (3, None, Cluster::FIFTH, 3 * (grace + settle)),
-        (1, None, Cluster::FIFTH, grace + settle),
-        (
-            3,
-            Some(BalancerWait::DrainGrace),
-            Cluster::FIFTH,
-            3 * settle,
-        ),
-        (3, None, Cluster::FOURTH, 0),
+    for (direct_hosts, kept, saved_ms) in [
+        (3, None, 3 * (grace + settle)),
+        (1, None, grace + settle),
+        (3, Some(BalancerWait::DrainGrace), 3 * settle),
     ] {
         let spec = Spec {
             release: None,
@@ -317,7 +310,7 @@ fn estimate_omits_only_the_waits_that_hosts_skip() {
             node.forecast.skips_balancer_waits = true;
         }
         let full_ms = preview.takes_ms;
-        deduct_skipped_waits(&mut preview, &spec, version);
+        deduct_skipped_waits(&mut preview, &spec);
         assert_eq!(full_ms - preview.takes_ms, saved_ms);
     }
 }
@@ -438,11 +431,10 @@ fn preview_and_status_estimate_the_same_time() {
         if let Liveness::Recent { sample, .. } = &mut host.liveness {
             let remarks = &mut Arc::make_mut(sample).remarks;
             remarks.restart_ms = Some(70_000);
-            remarks.skips_balancer_waits = Some(true);
+            remarks.skips_balancer_waits = true;
         }
     }
     let state = leader_state(&mut world);
-    state.head.version = Cluster::FIFTH;
     let plan = state.plans.get_mut(&PlanId(1)).unwrap();
     plan.strategy = Strategy::default();
     plan.cost.first_drain_run_ms = None;
@@ -458,7 +450,7 @@ fn preview_and_status_estimate_the_same_time() {
     for node in preview.waves.iter_mut().flatten() {
         node.forecast.skips_balancer_waits = true;
     }
-    deduct_skipped_waits(&mut preview, &spec, Cluster::FIFTH);
+    deduct_skipped_waits(&mut preview, &spec);
     assert_eq!(
         preview.takes_ms,
         3 * (70_000 + spec.strategy.deadlines.soak.0)

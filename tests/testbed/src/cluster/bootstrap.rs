@@ -11,6 +11,8 @@ use std::time::Duration;
 
 use aegis_updates_api::cluster;
 use aegis_updates_api::tokens::TokenMade;
+use aegis_updates_model::base::limits::VOTERS_MAX;
+use aegis_updates_model::base::quorum_math::voter_target;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -73,7 +75,8 @@ impl Default for Options<'_> {
 }
 
 impl Cluster {
-    /// Starts the hosts, and waits until all are voters and have reported their databases.
+    /// Starts the hosts, and waits until the cluster has its voters and all have reported their
+    /// databases.
     pub async fn form(tools: Tools, options: Options<'_>) -> Result<Self, Error> {
         let mut cluster = Self::prepare(tools, options).await?;
         cluster.bootstrap().await?;
@@ -128,7 +131,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Initializes the first host, joins the others one by one and waits until all are voters.
+    /// Initializes the first host, joins the others one by one and waits for their promotion. The
+    /// number of voters is odd, so the second of two members stays a learner.
     async fn bootstrap(&mut self) -> Result<(), Error> {
         let names = self.names();
         let (first, others) = (&names[0], &names[1..]);
@@ -142,8 +146,9 @@ impl Cluster {
             self.start_daemon(name)?;
             self.wait_for_api(name).await?;
         }
-        wait_until(STARTUP_TIMEOUT, "all members are voters", async || {
-            self.voters().await == names.len()
+        let voters = voter_target(names.len(), VOTERS_MAX);
+        wait_until(STARTUP_TIMEOUT, "the cluster has its voters", async || {
+            self.voters().await == voters
         })
         .await
     }

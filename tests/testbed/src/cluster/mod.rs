@@ -1,4 +1,4 @@
-//! A test cluster of three real daemons and their databases, in a temporary directory. The database
+//! A test cluster of real daemons and their databases, in a temporary directory. The database
 //! is usually the reference node, a small stand-in with injectable faults.
 //!
 //! `bootstrap` forms the cluster, and `host` configures and runs each daemon. Dropping the cluster,

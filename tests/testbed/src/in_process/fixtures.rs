@@ -21,7 +21,6 @@ use aegis_updates_model::access::secret::Secret;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName, PlanId};
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_model::fleet::intent::{Evidence, Permit, PermitKind};
 use aegis_updates_model::fleet::node::Node;
@@ -138,7 +137,6 @@ impl Rig {
                 ..Settings::default()
             },
             token: None,
-            version: None,
         };
         // Submit through the replica, so that the replicated wall clock starts at the host's time.
         let replica = rig.member_service.replica();
@@ -146,8 +144,7 @@ impl Rig {
             .submit(replica.member_request(Command::FormCluster(founder)))
             .await;
         formed.unwrap();
-        // The cache role needs cluster version 2.
-        for role in Role::ALL.into_iter().filter(|role| *role != Role::Cache) {
+        for role in Role::ALL {
             rig.must_apply(
                 ME,
                 token(
@@ -350,7 +347,6 @@ impl Rig {
             let request = SampleRequest {
                 node: node.name,
                 sample,
-                supports: Some(Supported::FIRST),
                 wall_ms: None,
                 ca_rotation_step: None,
                 is_in_memory: false,

@@ -26,7 +26,6 @@ use aegis_updates_model::access::secret::Secret;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
 use aegis_updates_model::plans::progress::Status;
 use aegis_updates_model::plans::spec::Spec;
@@ -195,7 +194,6 @@ fn founder() -> FormCluster {
             ..Settings::default()
         },
         token: None,
-        version: Some(Cluster::THIRD),
     }
 }
 

@@ -45,9 +45,6 @@ pub struct WorldConfig {
     pub operator_intervenes: bool,
     /// Whether a database can serve clients before its peers have seen it rejoin.
     pub serves_alone: bool,
-    /// Whether the cluster is at the newest version, which lets plans compare a node's data before and after
-    /// its update.
-    pub checks_data: bool,
     /// Gives the databases records. Without it, only the order of the data checks is simulated.
     pub data: Option<DataConfig>,
     /// Whether the database has a leader of its own, and needs time to catch up after a start.
@@ -128,7 +125,6 @@ impl WorldConfig {
             faults_end_ms: random.between(60, 150) * 1000,
             operator_intervenes: random.percent(50),
             serves_alone: random.percent(50),
-            checks_data: false,
             data: None,
             replicates: false,
             quorum: None,
@@ -224,7 +220,6 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         serves_alone: false,
         colleagues: Vec::new(),
         failing_check: None,
-        checks_data: false,
         data: None,
         replicates: false,
         quorum: None,

@@ -6,8 +6,7 @@
 //! informational.
 //!
 //! In the API's types, `GoingBack`, `back` and `taken_back_by` refer to a rollback, and `beside`
-//! lists the other active plans. Public functions such as `let_in`, `reasons` and `sentence` keep
-//! their names because they are part of the released library API.
+//! lists the other active plans.
 
 mod nodes;
 
@@ -62,7 +61,7 @@ fn cancel_hints(summary: &Summary) -> Vec<String> {
 }
 
 /// Returns whether to use colour: stdout is a terminal and `NO_COLOR` is unset or empty.
-pub fn is_coloured() -> bool {
+pub(crate) fn is_coloured() -> bool {
     let is_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
     !is_disabled && std::io::stdout().is_terminal()
 }
@@ -305,10 +304,14 @@ fn describe_partial_rollback(update: &NewestUpdate, plan: PlanId, ago: &str) -> 
 pub(crate) fn quarantine_notice(update: &NewestUpdate, waits: &[Wait]) -> Vec<String> {
     let command = unquarantine_command(update);
     let mut remedies = waits.iter().flat_map(|wait| &wait.help);
-    if remedies.any(|help| help.command == command) {
+    if !update.in_quarantine || remedies.any(|help| help.command == command) {
         return Vec::new();
     }
-    let_in(update)
+    let to = &update.to;
+    vec![
+        format!("That build of {to} is quarantined. To allow it to be rolled again, run:"),
+        format!("    {command}"),
+    ]
 }
 
 fn unquarantine_command(update: &NewestUpdate) -> String {
@@ -317,21 +320,9 @@ fn unquarantine_command(update: &NewestUpdate) -> String {
     Help::unquarantine_command(build)
 }
 
-/// Returns the command that lifts the quarantine, if the update's release is quarantined.
-pub fn let_in(update: &NewestUpdate) -> Vec<String> {
-    let to = &update.to;
-    if update.in_quarantine {
-        vec![
-            format!("That build of {to} is quarantined. To allow it to be rolled again, run:"),
-            format!("    {}", unquarantine_command(update)),
-        ]
-    } else {
-        Vec::new()
-    }
-}
-
 /// Renders the output of `explain` for the whole cluster.
-pub fn reasons(summary: &Summary) -> Vec<String> {
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn reasons(summary: &Summary) -> Vec<String> {
     let summary = &Repeats::default().shorten_summary(summary);
     let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     let is_idle = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
@@ -387,7 +378,7 @@ pub(crate) fn explain_plan(response: &Explanation) -> Vec<String> {
 
 /// Renders one wait: the condition, how long it has lasted, what happens next and when, and the
 /// commands that resolve it.
-pub fn sentence(wait: &Wait) -> Vec<String> {
+pub(crate) fn sentence(wait: &Wait) -> Vec<String> {
     // Do not capitalize a node's name.
     let starts_with_name = wait
         .subject

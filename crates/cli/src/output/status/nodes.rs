@@ -68,7 +68,7 @@ fn row(node: &NodeState) -> [String; 3] {
     ]
 }
 
-/// An older daemon reports a version of any length, and `format!` panics on a width above 65,535.
+/// The stored state can hold a version of any length, and `format!` panics on a width above 65,535.
 fn version(node: &NodeState) -> String {
     node.version.as_deref().map_or("-", truncate).to_owned()
 }
@@ -90,6 +90,7 @@ fn large_cluster_lists_exceptions_first() {
         is_failing: false,
         in_balancer: None,
         marked_down: false,
+        other_version: None,
         for_ms: None,
         left_ms: None,
     };
@@ -112,6 +113,7 @@ fn long_version_is_truncated() {
         is_failing: false,
         in_balancer: None,
         marked_down: false,
+        other_version: None,
         for_ms: None,
         left_ms: None,
     };

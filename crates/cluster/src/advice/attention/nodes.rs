@@ -39,7 +39,7 @@ pub(super) fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Optio
         return Some(wait_reasons::drifted(name, detail));
     }
     if let Some(detail) = &sample.remarks.problem
-        && !sample.remarks.is_problem_passing()
+        && !sample.remarks.is_problem_passing
     {
         return Some(wait_reasons::host_trouble(name, detail));
     }
@@ -74,7 +74,7 @@ fn database_down_wait(
         return wait;
     }
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
-    if let Some(count @ 1..) = sample.remarks.crashes {
+    if let count @ 1.. = sample.remarks.crashes {
         wait.detail += &format!("; it has crashed {}", format_times(count));
     }
     // A database is expected to be down during a step. The newest sample can predate the plan's end.

@@ -8,7 +8,6 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::view::{Liveness, Sample};
 use aegis_updates_model::plans::plan::{Direction, Plan, Status};
 use aegis_updates_model::plans::progress::{self, Step};
@@ -188,10 +187,8 @@ fn skip_is_suggested_only_if_it_unblocks_plan() {
 #[test]
 fn deadline_advice_follows_the_reported_crash_and_not_the_text() {
     for (has_crashed, error, offers_more_time) in [
-        (Some(true), "it last ended with signal 9", false),
-        (Some(false), "503: last log lines: «loading»", true),
-        (None, "no process; last log lines: «panic»", false),
-        (None, "it answered 503", true),
+        (true, "it last ended with signal 9", false),
+        (false, "503: last log lines: «loading»", true),
     ] {
         let mut fixture = in_step(Step::Verifying);
         fixture.set_unhealthy(2, 20_000);
@@ -210,6 +207,7 @@ fn explain_shows_an_exit_during_the_restart() {
     fixture.set_unhealthy(2, 1_000);
     let error = "it last ended with signal 6; last log lines: «panic»";
     set_health_error(&mut fixture, 2, error);
+    sample_of(&mut fixture, 2).remarks.has_crashed = true;
     assert!(single_wait(&fixture).detail.ends_with(error));
 }
 
@@ -612,22 +610,21 @@ fn failed_rollback_is_explained_and_not_offered_unchanged() {
 }
 
 #[test]
-fn quorum_loss_is_stated_once_from_version_5() {
-    for (version, mentions) in [(Cluster::FOURTH, 2), (Cluster::FIFTH, 1)] {
-        let mut fixture = Fixture::with_nodes(3);
-        fixture.state.head.version = version;
-        fixture.commit(Command::Tick(Tick::after(60_000)));
-        let detail = plan_detail(fixture.plan()).unwrap();
-        assert_eq!(detail.matches("quorum").count(), mentions, "{detail}");
-    }
+fn quorum_loss_is_stated_once() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.commit(Command::Tick(Tick::after(60_000)));
+    let detail = plan_detail(fixture.plan()).unwrap();
+    assert_eq!(detail.matches("quorum").count(), 1, "{detail}");
 }
 
 #[test]
 fn rollback_notice_is_shown_only_while_it_runs() {
     let mut fixture = Fixture::with_nodes(3);
-    for version in [Cluster::FIRST, Cluster::THIRD] {
-        fixture.state.head.version = version;
-        let notice = fixture.state.stored_text().rollback_notice("why");
+    for announcement in [
+        "everything is taken back unless it is paused",
+        "all nodes will be rolled back unless the plan is paused",
+    ] {
+        let notice = format!("quorum was lost (why); {announcement}");
         let plan = fixture.plan();
         (plan.detail, plan.rollback_notice_until_run_ms) = (Some(notice), Some(1));
         assert_eq!(plan_detail(plan), plan.detail);

@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::spec::Release;
@@ -106,14 +105,12 @@ fn unconfirmed_policy_blocks_the_roll_and_advises_the_whole_policy() {
 
 #[test]
 fn passed_rehearsal_is_not_the_automatic_attempt() {
-    for (version, rehearse_only, status, starts) in [
-        (Cluster::SIXTH, true, Status::Cancelled, true),
-        (Cluster::SIXTH, true, Status::Failed, false),
-        (Cluster::SIXTH, false, Status::Cancelled, false),
-        (Cluster::FIFTH, true, Status::Cancelled, false),
+    for (rehearse_only, status, starts) in [
+        (true, Status::Cancelled, true),
+        (true, Status::Failed, false),
+        (false, Status::Cancelled, false),
     ] {
         let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
-        fixture.state.head.version = version;
         let plan = fixture.plan();
         plan.release.as_mut().unwrap().sha256 = Digest::of(b"newest");
         plan.data.get_or_insert_default().rehearse_only = rehearse_only;
@@ -153,7 +150,6 @@ fn automatic_roll_follows_signer_advice() {
 /// of a release is that of its version.
 fn cluster_with_offers(offers: &[(&str, u64)]) -> Fixture {
     let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
-    fixture.state.head.version = Cluster::SEVENTH;
     fixture.plan().release.as_mut().unwrap().version = "1.1.0".parse().unwrap();
     let metadata = &mut fixture.state.repositories.get_mut(&()).unwrap().metadata;
     let template = metadata.offers.remove(0);
@@ -194,9 +190,6 @@ fn future_release_does_not_delay_a_fix() {
     let reasons = roll_newest::reasons(&fixture.state, repository, future);
     assert!(matches!(reasons[..], [Reason::TooEarly { .. }]));
 
-    fixture.state.head.version = Cluster::SIXTH;
-    assert_eq!(due_version(&fixture), None);
-    fixture.state.head.version = Cluster::SEVENTH;
     fixture.state.head.clock.wall_ms += 90 * 86_400_000;
     assert_eq!(due_version(&fixture).unwrap(), "2.0.0");
 }
@@ -430,17 +423,14 @@ fn revoked_release_rolls_back_once_inside_window() {
 
 #[test]
 fn rollbacks_follow_the_update_that_started_last() {
-    for (version, newest) in [(Cluster::SEVENTH, PLAN), (Cluster::SIXTH, PlanId(2))] {
-        let mut fixture = cluster_on_revoked_release(Some("daily 00:00-00:00"));
-        fixture.state.head.version = version;
-        let mut overtaking = fixture.plan().clone();
-        overtaking.id = PlanId(2);
-        overtaking.release.as_mut().unwrap().sha256 = Digest::of(b"old");
-        fixture.state.plans.insert(overtaking);
-        fixture.plan().executed_wall_ms = Some(NOW);
-        assert_eq!(newest_update(&fixture.state).unwrap().id, newest);
-        assert_eq!(fixture.decide().proposal.is_some(), newest == PLAN);
-    }
+    let mut fixture = cluster_on_revoked_release(Some("daily 00:00-00:00"));
+    let mut overtaking = fixture.plan().clone();
+    overtaking.id = PlanId(2);
+    overtaking.release.as_mut().unwrap().sha256 = Digest::of(b"old");
+    fixture.state.plans.insert(overtaking);
+    fixture.plan().executed_wall_ms = Some(NOW);
+    assert_eq!(newest_update(&fixture.state).unwrap().id, PLAN);
+    assert!(fixture.decide().proposal.is_some());
 }
 
 #[test]
@@ -527,15 +517,13 @@ fn builder_dispute_is_reported_until_quarantine() {
 fn window_of_whole_days_stays_open_at_midnight() {
     const DAY: u64 = 86_400_000;
     let before_midnight = NOW.next_multiple_of(DAY) - 1_000;
-    for (version, window, is_open) in [
-        (Cluster::SEVENTH, "daily 00:00-24:00", true),
-        (Cluster::SEVENTH, "wed,thu 00:00-24:00", true),
-        (Cluster::SEVENTH, "tue,wed 00:00-24:00", false),
-        (Cluster::SEVENTH, "daily 00:01-24:00", false),
-        (Cluster::SIXTH, "daily 00:00-24:00", false),
+    for (window, is_open) in [
+        ("daily 00:00-24:00", true),
+        ("wed,thu 00:00-24:00", true),
+        ("tue,wed 00:00-24:00", false),
+        ("daily 00:01-24:00", false),
     ] {
         let mut fixture = idle_cluster(Some(window));
-        fixture.state.head.version = version;
         fixture.state.head.clock.wall_ms = before_midnight;
         fixture.set_clocks(&[before_midnight; 3]);
         assert_eq!(starts_roll(&fixture), is_open, "{window}");

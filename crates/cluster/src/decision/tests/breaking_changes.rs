@@ -2,7 +2,6 @@
 //! repository offers 1.2.0.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 use serde_json::{Map, json};
@@ -17,7 +16,6 @@ use crate::state_machine::refusal::Refusal;
 /// Each release is a version and the manifest's flag that is set.
 fn declaring(releases: &[(&str, &str)]) -> Fixture {
     let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
-    fixture.state.head.version = Cluster::SEVENTH;
     let target = |(version, flag): &(&str, &str)| {
         let custom = json!({ "product": "aegis-server", "version": version, (*flag): true });
         (format!("{version}-{flag}"), json!({ "custom": custom }))
@@ -118,36 +116,30 @@ fn stopped_database_is_judged_by_its_binary() {
 }
 
 #[test]
-fn automatic_roll_skips_no_breaking_change_at_any_cluster_version() {
-    for version in [Cluster::SIXTH, Cluster::SEVENTH] {
-        for (declared, flag, backs_up_data, starts) in [
-            ("1.1.5", "hard_fork", false, false),
-            ("1.1.5", "back_up_data", false, false),
-            ("1.1.5", "back_up_data", true, false),
-            ("1.2.0", "back_up_data", true, true),
-            ("1.1.0", "hard_fork", false, true),
-            ("1.3.0", "hard_fork", false, true),
-        ] {
-            let mut fixture = declaring(&[(declared, flag)]);
-            fixture.state.head.version = version;
-            let repository = fixture.state.repositories.get_mut(&()).unwrap();
-            repository.metadata.offers[0].back_up_data = backs_up_data;
-            assert_eq!(starts_roll(&fixture), starts, "{declared} {flag}");
-        }
+fn automatic_roll_skips_no_breaking_change() {
+    for (declared, flag, backs_up_data, starts) in [
+        ("1.1.5", "hard_fork", false, false),
+        ("1.1.5", "back_up_data", false, false),
+        ("1.1.5", "back_up_data", true, false),
+        ("1.2.0", "back_up_data", true, true),
+        ("1.1.0", "hard_fork", false, true),
+        ("1.3.0", "hard_fork", false, true),
+    ] {
+        let mut fixture = declaring(&[(declared, flag)]);
+        let repository = fixture.state.repositories.get_mut(&()).unwrap();
+        repository.metadata.offers[0].back_up_data = backs_up_data;
+        assert_eq!(starts_roll(&fixture), starts, "{declared} {flag}");
     }
 }
 
 #[test]
-fn entries_keep_their_meaning_below_version_7() {
-    for (version, is_accepted) in [(Cluster::SIXTH, true), (Cluster::SEVENTH, false)] {
-        let mut fixture = declaring(&[("1.1.5", "hard_fork")]);
-        fixture.state.head.version = version;
-        let missing = missing_flags(&mut fixture, "1.2.0", "", &[]);
-        assert_eq!(missing.is_empty(), is_accepted);
-        let sha256 = Digest::of(b"newest");
-        let result = fixture.try_commit(Command::RollNewest(RollNewest { sha256 }));
-        assert_eq!(result.is_ok(), is_accepted, "{result:?}");
-    }
+fn entry_that_crosses_a_breaking_change_is_rejected() {
+    let mut fixture = declaring(&[("1.1.5", "hard_fork")]);
+    let missing = missing_flags(&mut fixture, "1.2.0", "", &[]);
+    assert!(!missing.is_empty());
+    let sha256 = Digest::of(b"newest");
+    let result = fixture.try_commit(Command::RollNewest(RollNewest { sha256 }));
+    assert!(result.is_err(), "{result:?}");
 }
 
 #[test]

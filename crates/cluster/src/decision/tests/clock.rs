@@ -1,6 +1,5 @@
 //! Tests of update windows and of `explain` while the cluster's clock and the hosts' clocks differ.
 
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::gates::Gate;
 
 use super::fixture::{Fixture, NOW};
@@ -94,7 +93,6 @@ fn cluster_formed_behind_follows_its_hosts_at_the_next_entry() {
 #[test]
 fn jump_that_the_next_entry_undoes_is_not_reported() {
     let mut fixture = inside_window(3, &[EARLIER; 3]);
-    fixture.state.head.version = Cluster::SIXTH;
     fixture.state.head.clock.wall_ms = EARLIER;
     fixture.commit(Command::Tick(Tick::after(0)));
     assert!(find_wait(&fixture, "gate_window").is_some());

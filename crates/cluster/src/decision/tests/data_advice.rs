@@ -8,7 +8,6 @@ use std::sync::Arc;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::node::ReportedResult;
@@ -55,7 +54,6 @@ fn set_running(fixture: &mut Fixture, number: u64, binary: &str) {
 
 fn cluster(nodes: u64, status: Status) -> Fixture {
     let mut fixture = Fixture::with_nodes(nodes);
-    fixture.state.head.version = Cluster::THIRD;
     fixture.state.head.plans_created = 1;
     fixture.plan().status = status;
     fixture.plan().strategy.allow_downtime = nodes == 1;
@@ -257,6 +255,7 @@ fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
     for why in [DataError::LoginRefused, DataError::LoginRequired] {
         let mut fixture = cluster(1, Status::Failed);
         refuse_rollback(&mut fixture, 1, "vault");
+        sample(&mut fixture, 1).remarks.data.rollback_needs_login = Some(true);
         let refusal = Wait::needs_operator("rollback_failed", &name(1), why.to_string());
         let mut waits = [refusal.suggest("to roll back", Remedy::Rollback(Some(PLAN)))];
         add_rollback_flags(&fixture.state, &fixture.view, &mut waits);
@@ -353,9 +352,6 @@ fn rollback_is_suggested_only_if_it_would_be_accepted() {
     // An earlier rollback installed the old binary, which cannot read the documents.
     let mut fixture = cluster(3, Status::Failed);
     lose_documents(&mut fixture, 2, "old");
-    fixture.state.head.version = Cluster::SECOND;
-    assert_eq!(commands(&wait(&fixture, "data_missing")), [restart]);
-    fixture.state.head.version = Cluster::THIRD;
     let missing = wait(&fixture, "data_missing");
     assert_eq!(commands(&missing), ["rollback p-1", restart]);
     fixture.commit(rollback());
@@ -379,12 +375,6 @@ fn lossy_rollback_gets_the_flags_of_all_hosts_and_comes_last() {
     assert!(when.ends_with("losing changes to documents and sql on every node"));
     let data = &mut sample(&mut fixture, 3).remarks.data;
     data.rollback_needs_skip_rehearsal = false;
-    assert!(
-        wait(&fixture, "mixed").help[1]
-            .when
-            .contains("on n2, n3 and any other")
-    );
-    fixture.state.head.version = Cluster::SEVENTH;
     let mixed = wait(&fixture, "mixed");
     let narrowed = "rollback p-1 --accept-loss documents,sql --accept-loss-on n2,n3";
     assert_eq!(commands(&mixed), ["roll 1.1.0", narrowed]);

@@ -9,7 +9,6 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{Generation, PlanId};
 use aegis_updates_model::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::{Goal, Permit, PermitKind};
 use aegis_updates_model::fleet::node::ReportedResult;
 use aegis_updates_model::fleet::observation::IntentResult;
@@ -280,7 +279,6 @@ fn sample_from_before_the_result_does_not_fail_a_repaired_node() {
 #[test]
 fn outage_starts_when_the_host_was_last_seen() {
     let mut fixture = Fixture::with_nodes(3);
-    fixture.state.head.version = Cluster::SEVENTH;
     for _ in 0..12 {
         fixture.commit(Tick::after(0).into());
     }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
-use aegis_updates_model::data::carry::AWAITS_UNSEALING;
 use aegis_updates_model::fleet::view::{Host, Liveness};
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::progress::Status;
@@ -49,12 +48,7 @@ fn sealed_vault_on_another_node_blocks_all_but_a_rollback() {
         let Liveness::Recent { sample, .. } = &mut fixture.host(sealed).liveness else {
             panic!("the host should have a recent sample");
         };
-        // An older daemon sends only the text.
-        let remarks = &mut Arc::make_mut(sample).remarks;
-        match sealed {
-            2 => remarks.problem = Some(AWAITS_UNSEALING.to_owned()),
-            _ => remarks.awaits_unsealing = Some(true),
-        }
+        Arc::make_mut(sample).remarks.awaits_unsealing = true;
         let (mut plan, node) = (fixture.plan().clone(), fixture.node(2).clone());
         plan.kind = kind;
         plan.overridden.extend(overridden);

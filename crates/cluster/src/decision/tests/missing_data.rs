@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::progress::Status;
 
@@ -18,7 +17,6 @@ fn stopped_plan_skips_a_node_that_cannot_return_to_rotation() {
     };
     for stop in [cancel, cancel_download, Fixture::begin_rollback] {
         let mut fixture = Fixture::with_nodes(3);
-        fixture.state.head.version = Cluster::THIRD;
         fixture.give_slot(2);
         fixture.progress(2).permitted = true;
         stop(&mut fixture);

@@ -1,8 +1,7 @@
 //! The commands that can be proposed to the Raft log, one per file.
 //!
-//! Each command is a struct that implements `Apply`, which defines who may propose it, the cluster
-//! version that introduced it, and its effect on the state. The `commands!` list combines them into
-//! the `Command` enum.
+//! Each command is a struct that implements `Apply`, which defines who may propose it and its
+//! effect on the state. The `commands!` list combines them into the `Command` enum.
 //!
 //! Variant and field names are stored in the log, so their serialized spelling must not change.
 
@@ -20,14 +19,12 @@ pub use self::cluster::form_cluster::Settings;
 pub use self::cluster::open_membership::Change;
 use self::cluster::{
     advance_ca_rotation, change_settings, close_membership, drop_scope, edit_scope, form_cluster,
-    invalidate_cache, join_cluster, open_membership, open_term, put_scope, raise_version,
-    record_handoff_failure, record_notified, recover_cluster, start_ca_rotation, tick,
-    update_addresses,
+    invalidate_cache, join_cluster, open_membership, open_term, put_scope, record_handoff_failure,
+    record_notified, recover_cluster, start_ca_rotation, tick, update_addresses,
 };
 pub use self::node::grant::Purpose;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::base::version;
 
 use self::node::{
     accept_permit, acknowledge_loss, arm_node, clear_drift, fail_node, grant, handle_unreachable,
@@ -52,12 +49,6 @@ use super::state::{Reply, State};
 
 /// The behavior of a command.
 pub trait Apply {
-    /// Returns the first cluster version that allows this command. An older daemon that read it
-    /// from the log would have to exit.
-    fn min_cluster_version(&self) -> version::Cluster {
-        version::Cluster::FIRST
-    }
-
     /// Returns which party may propose this command.
     fn proposer(&self) -> Proposer<'_>;
 
@@ -108,6 +99,7 @@ macro_rules! commands {
         $(pub use self::$file::$name;)*
 
         #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+        #[expect(clippy::large_enum_variant, reason = "a command lives only until it is applied")]
         pub enum Command {
             $($(#[serde(rename = $stored)])? $name($name),)*
         }
@@ -164,7 +156,6 @@ commands! {
     revoke_token::RevokeToken,
     open_membership::OpenMembership,
     close_membership::CloseMembership,
-    raise_version::RaiseVersion,
     change_settings::ChangeSettings,
     start_ca_rotation::StartCaRotation as "ReplaceAuthority",
     advance_ca_rotation::AdvanceCaRotation as "AdvanceAuthority",
@@ -213,10 +204,6 @@ commands! {
 }
 
 impl Apply for Command {
-    fn min_cluster_version(&self) -> version::Cluster {
-        self.inner().min_cluster_version()
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         self.inner().proposer()
     }

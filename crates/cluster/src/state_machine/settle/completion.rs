@@ -6,7 +6,6 @@
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
@@ -46,9 +45,10 @@ pub(super) fn end_if_finished(
     }
     // No host is working, so choose the final status.
     if !nodes_needing_operator.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
-        let why = state
-            .stored_text()
-            .needs_operator(format_names(&nodes_needing_operator));
+        let why = format!(
+            "manual intervention is required on {}",
+            format_names(&nodes_needing_operator)
+        );
         return transition_plan(state, context, id, |plan| {
             let cause = first_failure_suffix(plan).unwrap_or_default();
             plan.fail(format!("{why}{cause}"))
@@ -66,8 +66,7 @@ pub(super) fn end_if_finished(
 
 /// Returns the error of the first node that needs an operator, as a suffix for the plan's detail.
 ///
-/// Returns `None` for a plan from before cluster version 2, because older members store the text
-/// without it.
+/// Returns `None` for a plan without data checks, such as a drain.
 fn first_failure_suffix(plan: &Plan) -> Option<String> {
     plan.data.as_ref()?;
     plan.nodes.values().find_map(|node| match &node.status {
@@ -133,12 +132,11 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
     if nodes_on_new_release.is_empty() {
         return transition_plan(state, context, plan.id, Plan::rolled_back);
     }
-    let text = state.stored_text();
     transition_plan(state, context, plan.id, |plan| {
         let why = plan.detail.take().map(|why| format!("{why}; "));
         let why = why.unwrap_or_default();
         let description = match plan.kind {
-            Kind::Restart => text.still_on_new_settings(),
+            Kind::Restart => "still running with the new settings".to_owned(),
             Kind::Update | Kind::Drain | Kind::Rollback => "still on the new release".to_owned(),
         };
         plan.fail(format!(
@@ -170,10 +168,7 @@ pub(super) fn node_in_progress<'a>(state: &'a State, plan: &'a Plan) -> Option<&
     let needs_operator =
         |node: &Progress| matches!(node.status, progress::Status::NeedsOperator { .. });
     let any_needs_operator = plan.nodes.values().any(needs_operator);
-    let is_called_off = |name: &NodeName| {
-        (state.head.version >= Cluster::THIRD && plan.rolls_back(name))
-            || (state.head.version >= Cluster::FIFTH && plan.cancelling)
-    };
+    let is_called_off = |name: &NodeName| plan.rolls_back(name) || plan.cancelling;
     plan.nodes
         .join(&state.nodes)
         .find_map(|(name, progress, node)| {

@@ -16,7 +16,6 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::spread::Spread;
 use aegis_updates_model::plans::plan::{Canary, Plan, RollbackCause, Scope, Status};
@@ -111,8 +110,11 @@ fn stop_if_quarantined(
     let Some(quarantine) = state.quarantine.get(&release.sha256) else {
         return Ok(());
     };
-    let text = state.stored_text();
-    let why = text.release_quarantined(&release.version, text.quarantine(quarantine));
+    let why = format!(
+        "{} can no longer be rolled: {}",
+        release.version,
+        quarantine::stored_reason(quarantine)
+    );
     let class = if quarantine.is_revoked() {
         Class::ReleaseRevoked
     } else {
@@ -137,7 +139,10 @@ fn fail_if_epoch_changed(
 ) -> Result<(), Refusal> {
     match preconditions::check_identity_epoch(state, plan) {
         Err(Refusal::EpochFenced { made, now, .. }) if is_untouched(state, plan) => {
-            let why = state.stored_text().epoch_fenced(plan.id, made, now);
+            let why = format!(
+                "plan {} can no longer start: the identity epoch advanced from {made} to {now}, either manually or because members, administrators or the trusted repository changed",
+                plan.id
+            );
             transition_plan(state, context, plan.id, |plan| plan.fail(why))
         }
         _ => Ok(()),
@@ -193,7 +198,10 @@ fn fail_diverged_nodes(
         None => plan.nodes.join(&state.nodes).filter_map(diverged).collect(),
     };
     for (name, class, current_digest) in diverged {
-        let detail = state.stored_text().binary_changed(current_digest.short());
+        let detail = format!(
+            "its binary changed to {} after the update",
+            current_digest.short()
+        );
         mark_failed(state, context, plan.id, &name, class, &detail)?;
     }
     Ok(())
@@ -257,8 +265,7 @@ fn handle_node_failures(
         since_run_ms: state.run_ms(),
     };
     // A node cannot rejoin a cluster that is unhealthy as a whole, and a rollback would not help.
-    let is_cluster_wide = state.head.version >= Cluster::THIRD
-        && class == Class::RejoinFailed
+    let is_cluster_wide = class == Class::RejoinFailed
         && !plan.strategy.hard_fork
         && Spread::around(&name, plan, state.nodes.values()) != Spread::Local;
     if is_cluster_wide && plan.status == Status::InProgress {
@@ -317,7 +324,7 @@ fn roll_back_interrupted_hard_fork(
     let why = plan
         .detail
         .clone()
-        .unwrap_or_else(|| state.stored_text().hard_fork_stopped());
+        .unwrap_or_else(|| "an operator stopped the plan".to_owned());
     begin_automatic_rollback(state, context, plan.id, cause, why)
 }
 
@@ -351,13 +358,9 @@ fn roll_back_drifted_nodes(
     Ok(())
 }
 
-/// Returns whether the node has moved to the plan's binary without a permit. Always false before
-/// cluster version 7.
+/// Returns whether the node has moved to the plan's binary without a permit.
 fn has_drifted(state: &State, plan: &Plan, name: &NodeName, node: &Progress) -> bool {
-    state.head.version >= Cluster::SEVENTH
-        && !node.permitted
-        && node.rollback_target.is_some()
-        && is_on_new_binary(state, plan, name, node)
+    !node.permitted && node.rollback_target.is_some() && is_on_new_binary(state, plan, name, node)
 }
 
 /// Includes in the rollback any node that was waiting for a retry, but runs the new binary from its
@@ -382,7 +385,7 @@ fn roll_back_retried_nodes(
         .map(|(name, _)| name.clone())
         .collect();
     for name in affected {
-        let detail = state.stored_text().retry_superseded();
+        let detail = "the rollback started before the node was retried".to_owned();
         transition_node(state, context, plan.id, &name, |status| {
             status.fail(Class::ManualRollbackRequested, detail)
         })?;
@@ -482,8 +485,8 @@ fn pause_after_canaries(
         return Ok(());
     }
     let detail = match canary_nodes.as_slice() {
-        [node] => state.stored_text().canary_healthy(node),
-        nodes => state.stored_text().canaries_healthy(format_names(nodes)),
+        [node] => format!("canary {node} is healthy"),
+        nodes => format!("canaries {} are healthy", format_names(nodes)),
     };
     let detail = statements::take_pause(state, plan)?.unwrap_or(detail);
     pause_plan(state, context, plan.id, detail)?;

@@ -1,7 +1,6 @@
 //! Tests which pauses let a failed node be rolled back (R23), and the record of crashes (R24).
 
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
 use aegis_updates_model::plans::plan::Status;
@@ -11,9 +10,8 @@ use crate::state_machine::commands::{Command, FailNode, PausePlan};
 use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new_binary};
 
 /// Returns a plan that has updated `n2`, and is paused for a loss on it.
-fn paused_for_loss(version: Cluster) -> TestCluster {
+fn paused_for_loss() -> TestCluster {
     let mut cluster = TestCluster::rolling(3, Strategy::default());
-    cluster.state.head.version = version;
     cluster.update(2);
     let loss = LostData::new("vault", Some(1), LossCause::Restart);
     notice(&mut cluster, Notice::DataLost(loss));
@@ -45,22 +43,14 @@ fn fail(cluster: &mut TestCluster) {
 
 #[test]
 fn node_that_fails_in_a_pause_for_a_loss_is_rolled_back() {
-    let mut cluster = paused_for_loss(Cluster::SEVENTH);
+    let mut cluster = paused_for_loss();
     fail(&mut cluster);
     assert_eq!(cluster.status(), Status::RollingBack);
 }
 
 #[test]
-fn pause_from_below_version_7_holds_after_the_upgrade() {
-    let mut cluster = paused_for_loss(Cluster::SIXTH);
-    cluster.state.head.version = Cluster::SEVENTH;
-    fail(&mut cluster);
-    assert!(is_paused(&cluster));
-}
-
-#[test]
 fn plan_pause_makes_the_pause_the_operators() {
-    let mut cluster = paused_for_loss(Cluster::SEVENTH);
+    let mut cluster = paused_for_loss();
     let pause = PausePlan { plan: PLAN };
     cluster.apply_as_operator(pause.into()).unwrap();
     fail(&mut cluster);
@@ -69,7 +59,7 @@ fn plan_pause_makes_the_pause_the_operators() {
 
 #[test]
 fn external_change_makes_the_pause_hold() {
-    let mut cluster = paused_for_loss(Cluster::SEVENTH);
+    let mut cluster = paused_for_loss();
     let detail = "the installed binary changed".to_owned();
     notice(&mut cluster, Notice::ExternalChange { detail });
     fail(&mut cluster);
@@ -78,7 +68,7 @@ fn external_change_makes_the_pause_hold() {
 
 #[test]
 fn only_a_crash_counts_as_one_but_any_unsaved_exit_is_recorded() {
-    let mut cluster = paused_for_loss(Cluster::SEVENTH);
+    let mut cluster = paused_for_loss();
     notice(&mut cluster, Notice::Exited(UnsavedExit::Unconfirmed));
     assert!(cluster.progress(2).has_unsaved_exit);
     assert_eq!(cluster.progress(2).crashes, 0);

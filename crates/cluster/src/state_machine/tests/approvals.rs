@@ -6,7 +6,6 @@ use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::limits::APPROVAL_TTL;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::approval::statement;
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::scopes::Scope;
@@ -236,7 +235,6 @@ fn creator_needs_a_token_only_for_nodes_with_approvers() {
         Command::CreatePlan(spec)
     };
     let refused = Some(Refusal::MakerUnknown);
-    cluster.state.head.version = Cluster::SEVENTH;
     assert_eq!(cluster.rejection(1, create(Some(&[3]))), refused);
 
     let settings = &mut cluster.state.head.cluster.as_mut().unwrap().settings;
@@ -251,8 +249,6 @@ fn creator_needs_a_token_only_for_nodes_with_approvers() {
     assert_eq!(cluster.rejection(1, create(Some(&[1, 3]))), refused);
     let unguarded = cluster.fork().apply_as_member(1, create(Some(&[3])));
     assert!(unguarded.is_ok(), "{unguarded:?}");
-    cluster.state.head.version = Cluster::SIXTH;
-    assert_eq!(cluster.rejection(1, create(Some(&[3]))), refused);
 }
 
 #[test]

@@ -8,7 +8,6 @@
 //! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::{Goal, PermitKind};
 use aegis_updates_model::fleet::observation::{IntentResult, Observation, Report};
 use aegis_updates_model::plans::outlook::Outlook;
@@ -45,30 +44,27 @@ fn drained() -> TestCluster {
 }
 
 #[test]
-fn most_severe_outlook_is_recorded_from_version_5() {
+fn most_severe_outlook_is_recorded() {
     let loss = Some(Outlook::RebootMayLoseData);
-    for (version, expected) in [(Cluster::FOURTH, None), (Cluster::FIFTH, loss)] {
-        let mut cluster = drained();
-        cluster.state.head.version = version;
-        for outlook in [loss, Some(Outlook::RebootKeepsData), None] {
-            let node = cluster.node(2);
-            let observation = Observation {
-                node: name(2),
-                generation: node.generation,
-                sequence: node.sequence + 1,
-                database: node.database.clone(),
-                report: Report::Data {
-                    notes: vec!["any wording".to_owned()],
-                    kinds: Vec::new(),
-                    pause: false,
-                },
-                outlook,
-            };
-            cluster
-                .apply_as_member(2, Command::Observe(observation))
-                .unwrap();
-            assert_eq!(cluster.progress(2).outlook, expected);
-        }
+    let mut cluster = drained();
+    for outlook in [loss, Some(Outlook::RebootKeepsData), None] {
+        let node = cluster.node(2);
+        let observation = Observation {
+            node: name(2),
+            generation: node.generation,
+            sequence: node.sequence + 1,
+            database: node.database.clone(),
+            report: Report::Data {
+                notes: vec!["any wording".to_owned()],
+                kinds: Vec::new(),
+                pause: false,
+            },
+            outlook,
+        };
+        cluster
+            .apply_as_member(2, Command::Observe(observation))
+            .unwrap();
+        assert_eq!(cluster.progress(2).outlook, loss);
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tests the rollback of a node that has started the release outside its plan.
 
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Rejoin, Report};
 use aegis_updates_model::plans::plan::Status;
@@ -12,13 +11,12 @@ use crate::state_machine::commands::{Purpose, RollBackPlan};
 use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new_binary, old_binary};
 
 /// Returns a plan that is restarting `n2`, while `n3` already runs the release.
-fn drifted(version: Cluster) -> TestCluster {
+fn drifted() -> TestCluster {
     let strategy = Strategy {
         on_node_failure: OnNodeFailure::RollbackAll,
         ..Strategy::default()
     };
     let mut cluster = TestCluster::rolling(3, strategy);
-    cluster.state.head.version = version;
     cluster.start_update(2);
     cluster.node(3).database = healthy(new_binary());
     cluster.report(3, Report::Noticed(Notice::Changed)).unwrap();
@@ -50,22 +48,18 @@ fn roll_back(cluster: &mut TestCluster, number: u64) {
 }
 
 #[test]
-fn automatic_rollback_includes_a_drifted_node_from_version_seven() {
-    for version in [Cluster::SIXTH, Cluster::SEVENTH] {
-        let mut cluster = drifted(version);
-        fail_update(&mut cluster);
-        roll_back(&mut cluster, 2);
-        if version == Cluster::SEVENTH {
-            roll_back(&mut cluster, 3);
-        }
-        assert_eq!(cluster.status(), Status::RolledBack);
-        assert_eq!(cluster.node_status(1), "Staged");
-    }
+fn automatic_rollback_includes_a_drifted_node() {
+    let mut cluster = drifted();
+    fail_update(&mut cluster);
+    roll_back(&mut cluster, 2);
+    roll_back(&mut cluster, 3);
+    assert_eq!(cluster.status(), Status::RolledBack);
+    assert_eq!(cluster.node_status(1), "Staged");
 }
 
 #[test]
 fn only_an_operator_rolls_back_a_drifted_node_without_a_data_copy() {
-    let mut cluster = drifted(Cluster::SEVENTH);
+    let mut cluster = drifted();
     cluster.plan().release.as_mut().unwrap().back_up_data = true;
     fail_update(&mut cluster);
     let mut requested = cluster.fork();

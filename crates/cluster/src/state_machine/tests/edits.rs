@@ -9,7 +9,6 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::limits::EDITS_KEPT;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::balancer_waits::{self, BalancerWait};
@@ -41,27 +40,20 @@ pub(crate) fn edit(url: &str, sha256: Digest) -> Command {
 fn wait_that_an_operator_sets_is_kept_even_at_its_default() {
     let mut cluster = TestCluster::staging(3, Strategy::default());
     let optional = |cluster: &TestCluster| {
-        Vec::from_iter(balancer_waits::optional(
-            cluster.state.plan(PLAN).unwrap(),
-            cluster.state.head.version,
-        ))
+        Vec::from_iter(balancer_waits::optional(cluster.state.plan(PLAN).unwrap()))
     };
     let request = serde_json::json!({ "drain_grace": "7s", "ready_settle": "1s" });
     let deadlines = Deadlines {
         ready_settle: Millis::seconds(1),
         ..Deadlines::default()
     };
-    assert!(balancer_waits::kept(&request, &deadlines, Cluster::FOURTH).is_empty());
     let edit = Command::EditPlan(EditPlan {
         plan: PLAN,
-        kept_waits: balancer_waits::kept(&request, &deadlines, Cluster::FIFTH),
+        kept_waits: balancer_waits::kept(&request, &deadlines),
         deadlines,
         source: None,
         revision: None,
     });
-    cluster.state.head.version = Cluster::FOURTH;
-    assert!(cluster.apply_as_operator(edit.clone()).is_err() && optional(&cluster).is_empty());
-    cluster.state.head.version = Cluster::FIFTH;
     assert_eq!(optional(&cluster), BalancerWait::ALL);
     cluster.apply_as_operator(edit).unwrap();
     assert_eq!(optional(&cluster), [BalancerWait::Drain]);

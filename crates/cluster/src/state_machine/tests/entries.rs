@@ -20,7 +20,6 @@ use aegis_updates_model::base::limits::{
     REASON_LENGTH_MAX, REQUEST_KEY_TTL, REQUEST_KEYS_MAX, REQUEST_KEYS_PER_PRINCIPAL_MAX,
     RUN_STEP_MAX, TOKENS_MAX,
 };
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::Database;
 use aegis_updates_model::plans::plan::{Direction, Scope, Status};
@@ -250,7 +249,7 @@ fn token_limit_evicts_revoked_and_expired_tokens() {
 }
 
 #[test]
-fn entry_requires_open_term_formed_cluster_and_version() {
+fn entry_requires_open_term_and_formed_cluster() {
     let mut cluster = TestCluster::with_nodes(3);
     // The length of the operator's reason is limited.
     let mut submission = create_plan_submission();
@@ -260,13 +259,6 @@ fn entry_requires_open_term_formed_cluster_and_version() {
     let limit = REASON_LENGTH_MAX;
     let too_long = Err(Refusal::ReasonTooLong { limit });
     assert_eq!(apply_submission(&mut cluster, &submission), too_long);
-    // The cluster version must be recent enough for the command.
-    let mut old_cluster = cluster.fork();
-    old_cluster.state.head.version = Cluster(0);
-    let refused = apply_submission(&mut old_cluster, &create_plan_submission());
-    assert!(matches!(refused, Err(Refusal::ClusterVersion { .. })));
-    cluster.state.head.version = Cluster(2);
-    apply_submission(&mut cluster.fork(), &create_plan_submission()).unwrap();
     // A new term must be opened first.
     cluster.term += 1;
     assert_eq!(

@@ -10,7 +10,6 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::{IntentResult, Report};
 use aegis_updates_model::plans::plan::Status;
@@ -85,7 +84,6 @@ fn nodes_pass_each_barrier_together() {
 #[test]
 fn failing_statements_pause_only_after_every_node() {
     let mut cluster = drained();
-    cluster.state.head.version = Cluster::FIFTH;
     let judgement = Judgement {
         verdict: Verdict::Rose,
         before: Counts::default(),

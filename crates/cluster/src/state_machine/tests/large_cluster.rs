@@ -16,8 +16,7 @@ use aegis_updates_model::plans::strategy::Strategy;
 
 use crate::state_machine::commands::{Command, Purpose};
 use crate::state_machine::persistence;
-use crate::state_machine::table::encode;
-use crate::state_machine::test_log::{PLAN, TestCluster, name};
+use crate::state_machine::test_log::{TestCluster, name};
 
 type Store = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -51,20 +50,6 @@ fn node_update_does_not_rewrite_other_nodes() {
     cluster.update(2);
     // Updating one of 60 nodes writes only that node's rows and the plan's header.
     assert!(persist_changes(&mut cluster, &mut store) < 5_000);
-
-    // Older versions stored the plan as one row. That form must load, and be rewritten in parts.
-    let mut legacy_store = store.clone();
-    legacy_store.retain(|key, _| !key.starts_with(b"plan/"));
-    legacy_store.insert(
-        format!("plan/{:020}", PLAN.0).into(),
-        encode(&cluster.state.plans[&PLAN]).unwrap(),
-    );
-    let mut legacy_cluster = cluster.fork();
-    legacy_cluster.state = persistence::restore(legacy_store.clone().into_iter()).unwrap();
-    legacy_cluster.update(3);
-    persist_changes(&mut legacy_cluster, &mut legacy_store);
-    legacy_cluster.state.plans.remove(&PLAN);
-    persist_changes(&mut legacy_cluster, &mut legacy_store);
 
     // Shrink the plan until it is stored as one row again.
     for number in 1..=50 {

@@ -1,7 +1,6 @@
 //! Tests the record of lost data, its acknowledgement, and plans that restore a copy.
 
 use aegis_updates_model::base::limits::LOSSES_MAX;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
@@ -32,13 +31,8 @@ fn report(cluster: &mut TestCluster, loss: LostData) -> Result<Reply, Refusal> {
     cluster.report(2, Report::Noticed(Notice::DataLost(loss)))
 }
 
-fn at_version(mut cluster: TestCluster, version: Cluster) -> TestCluster {
-    cluster.state.head.version = version;
-    cluster
-}
-
 fn rolling() -> TestCluster {
-    at_version(TestCluster::rolling(3, Strategy::default()), Cluster::THIRD)
+    TestCluster::rolling(3, Strategy::default())
 }
 
 fn restore() -> Spec {
@@ -93,7 +87,7 @@ fn loss_does_not_pause_a_rollback() {
 
 #[test]
 fn losses_are_merged_and_bounded() {
-    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+    let mut cluster = TestCluster::with_nodes(3);
     for (records, total) in [(Some(2), Some(2)), (Some(3), Some(5)), (None, None)] {
         report(&mut cluster, loss("vault", records)).unwrap();
         assert_eq!(cluster.node(2).losses, [loss("vault", total)]);
@@ -105,19 +99,6 @@ fn losses_are_merged_and_bounded() {
     let losses = &cluster.node(2).losses;
     assert_eq!(losses.len(), LOSSES_MAX);
     assert!(losses.iter().all(|loss| loss.model.len() <= 40));
-}
-
-#[test]
-fn new_entries_need_version_three() {
-    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::SECOND);
-    let refused = Err(Refusal::ClusterVersion {
-        asked: Cluster::THIRD,
-        current: Cluster::SECOND,
-    });
-    assert_eq!(report(&mut cluster, loss("vault", None)), refused);
-    for command in [AcknowledgeLoss { node: name(2) }.into(), restore().into()] {
-        assert_eq!(cluster.apply_as_operator(command), refused);
-    }
 }
 
 #[test]
@@ -141,7 +122,7 @@ fn restore_needs_a_restart_of_one_node_and_a_model() {
 
 #[test]
 fn restore_reaches_the_host_but_not_the_rollback() {
-    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+    let mut cluster = TestCluster::with_nodes(3);
     cluster.apply_as_operator(restore().into()).unwrap();
     cluster.apply_as_operator(execute()).unwrap();
     let intent = cluster.node(2).intent.clone().unwrap();
@@ -155,7 +136,7 @@ fn restore_reaches_the_host_but_not_the_rollback() {
 
 #[test]
 fn restore_needs_approval_of_the_copy_and_the_models() {
-    let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+    let mut cluster = TestCluster::with_nodes(3);
     let settings = &mut cluster.state.head.cluster.as_mut().unwrap().settings;
     settings.approvals = 1;
     cluster.apply_as_operator(restore().into()).unwrap();
@@ -174,10 +155,8 @@ fn review_pauses_once_after_the_last_rehearsal_and_only_if_needed() {
     let mut reviewed = spec(Strategy::default());
     reviewed.data.review = Some(RehearsalReview::Requested);
     let create = || Command::CreatePlan(reviewed.clone());
-    let mut older = at_version(TestCluster::with_nodes(3), Cluster::SECOND);
-    assert!(older.apply_as_operator(create()).is_err());
     for is_needed in [false, true] {
-        let mut cluster = at_version(TestCluster::with_nodes(3), Cluster::THIRD);
+        let mut cluster = TestCluster::with_nodes(3);
         cluster.apply_as_operator(create()).unwrap();
         cluster.apply_as_operator(execute()).unwrap();
         for number in 1..=3 {
@@ -220,23 +199,20 @@ fn stage_with_findings(cluster: &mut TestCluster, numbers: &[u64]) {
 }
 
 #[test]
-fn irreversible_plan_is_reviewed_from_cluster_version_7() {
-    for (version, is_paused) in [(Cluster::SIXTH, false), (Cluster::SEVENTH, true)] {
-        let mut reviewed = spec(Strategy::default());
-        reviewed.data.review = Some(RehearsalReview::Requested);
-        reviewed.release.as_mut().unwrap().irreversible = true;
-        let mut cluster = at_version(TestCluster::with_nodes(3), version);
-        cluster.apply_as_operator(reviewed.into()).unwrap();
-        cluster.apply_as_operator(execute()).unwrap();
-        stage_with_findings(&mut cluster, &[1, 2, 3]);
-        assert_eq!(matches!(cluster.status(), Status::Paused { .. }), is_paused);
-    }
+fn irreversible_plan_is_reviewed() {
+    let mut reviewed = spec(Strategy::default());
+    reviewed.data.review = Some(RehearsalReview::Requested);
+    reviewed.release.as_mut().unwrap().irreversible = true;
+    let mut cluster = TestCluster::with_nodes(3);
+    cluster.apply_as_operator(reviewed.into()).unwrap();
+    cluster.apply_as_operator(execute()).unwrap();
+    stage_with_findings(&mut cluster, &[1, 2, 3]);
+    assert!(matches!(cluster.status(), Status::Paused { .. }));
 }
 
 /// Returns a cluster whose update has ended after nodes 2 and 3.
 fn updated() -> TestCluster {
-    let rolling = TestCluster::rolling(3, Strategy::default());
-    let mut cluster = at_version(rolling, Cluster::SEVENTH);
+    let mut cluster = rolling();
     cluster.update(2);
     cluster.update(3);
     let cancel = CancelPlan { plan: PLAN };
@@ -282,7 +258,7 @@ fn consent_on(number: u64) -> DataPolicy {
 fn narrowed_consent_reaches_only_its_nodes() {
     let mut ended = updated();
     roll_back(&mut ended, consent_on(2)).unwrap();
-    let mut active = at_version(rolling(), Cluster::SEVENTH);
+    let mut active = rolling();
     active.plan().data = Some(DataPolicy::default());
     active.update(2);
     active.update(3);
@@ -297,9 +273,7 @@ fn narrowed_consent_reaches_only_its_nodes() {
 }
 
 #[test]
-fn narrowed_consent_needs_cluster_version_7_and_a_node_of_the_plan() {
-    let mut older = at_version(updated(), Cluster::SIXTH);
-    assert!(roll_back(&mut older, consent_on(2)).is_err());
+fn narrowed_consent_needs_a_node_of_the_plan() {
     let unknown = roll_back(&mut updated(), consent_on(4));
     assert!(matches!(unknown, Err(Refusal::NotInPlan { .. })));
 }

@@ -434,21 +434,16 @@ fn retry_stages_again_despite_held_slot() {
 
 #[test]
 fn staging_continues_after_an_inherited_slot_is_released() {
-    use aegis_updates_model::base::version::Cluster;
-
     let mut earlier = rolling();
     earlier.start_update(2);
-    for (version, continues) in [(Cluster::SECOND, false), (Cluster::THIRD, true)] {
-        let mut cluster = TestCluster::staging(3, Strategy::default());
-        cluster.state.head.version = version;
-        cluster.node(2).slot.clone_from(&earlier.node(2).slot);
-        let release = ReleaseSlot {
-            node: name(2),
-            host_is_off: false,
-            is_reachable: false,
-        };
-        cluster.apply_as_operator(release.into()).unwrap();
-        assert!(!cluster.holds_slot(2));
-        assert_eq!(cluster.node(2).intent.is_some(), continues);
-    }
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    cluster.node(2).slot.clone_from(&earlier.node(2).slot);
+    let release = ReleaseSlot {
+        node: name(2),
+        host_is_off: false,
+        is_reachable: false,
+    };
+    cluster.apply_as_operator(release.into()).unwrap();
+    assert!(!cluster.holds_slot(2));
+    assert!(cluster.node(2).intent.is_some());
 }

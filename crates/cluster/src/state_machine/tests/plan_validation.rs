@@ -10,7 +10,6 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, PlanId};
 use aegis_updates_model::base::limits::{PENDING_EXPIRY, PENDING_PLANS_MAX, URL_LENGTH_MAX};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::observation::Database;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::Status;
@@ -215,9 +214,6 @@ fn swap_by_the_active_plan_is_not_drift() {
         matches!(rejection, Some(Refusal::Drift { .. }))
     };
 
-    cluster.state.head.version = Cluster::FOURTH;
-    assert!(is_drift(&cluster));
-    cluster.state.head.version = Cluster::FIFTH;
     assert_eq!(create_rejection(&cluster, spec(Strategy::default())), None);
     // The plan has not reached this node.
     cluster.node(3).database.installed = Some(Digest::of(b"by hand"));

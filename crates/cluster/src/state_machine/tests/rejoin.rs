@@ -2,7 +2,6 @@
 //! plan has updated.
 
 use aegis_updates_model::access::token::Permission;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::plans::plan::Status;
@@ -19,7 +18,6 @@ use crate::state_machine::{approvals, invariants};
 
 fn updated_canary() -> TestCluster {
     let mut cluster = TestCluster::rolling(4, Strategy::default());
-    cluster.state.head.version = Cluster::FOURTH;
     cluster.update(2);
     cluster
 }
@@ -67,28 +65,25 @@ fn assert_rollback_includes_canary(cluster: &TestCluster) {
 }
 
 #[test]
-fn labels_losses_and_progress_survive_only_from_version_4() {
-    for (version, survives) in [(Cluster::THIRD, false), (Cluster::FOURTH, true)] {
-        let mut cluster = updated_canary();
-        cluster.state.head.version = version;
-        cluster.node(2).labels.insert(name(7), name(8));
-        cluster.node(2).losses.push(LostData {
-            model: "vault".to_owned(),
-            records: Some(3),
-            cause: LossCause::Restart,
-        });
-        // The first repair fails before the daemon reports anything.
-        for _ in 0..2 {
-            remove_node(&mut cluster, 2);
-            assert_eq!(cluster.state.head.removed_nodes.is_empty(), !survives);
-            rejoin(&mut cluster);
-        }
-        report_running(&mut cluster, new_binary());
-        assert_eq!(cluster.node(2).labels.len(), usize::from(survives));
-        assert_eq!(cluster.node(2).losses.len(), usize::from(survives));
-        roll_back(&mut cluster);
-        assert_eq!(cluster.status() == Status::RollingBack, survives);
+fn labels_losses_and_progress_survive() {
+    let mut cluster = updated_canary();
+    cluster.node(2).labels.insert(name(7), name(8));
+    cluster.node(2).losses.push(LostData {
+        model: "vault".to_owned(),
+        records: Some(3),
+        cause: LossCause::Restart,
+    });
+    // The first repair fails before the daemon reports anything.
+    for _ in 0..2 {
+        remove_node(&mut cluster, 2);
+        assert!(!cluster.state.head.removed_nodes.is_empty());
+        rejoin(&mut cluster);
     }
+    report_running(&mut cluster, new_binary());
+    assert_eq!(cluster.node(2).labels.len(), 1);
+    assert_eq!(cluster.node(2).losses.len(), 1);
+    roll_back(&mut cluster);
+    assert_eq!(cluster.status(), Status::RollingBack);
 }
 
 #[test]
@@ -138,7 +133,6 @@ fn replacement_host_on_another_binary_does_not_fail_the_update() {
 fn oldest_record_is_dropped_at_the_limit() {
     let last = RECORDS_MAX as u64 + 2;
     let mut cluster = TestCluster::with_nodes(last);
-    cluster.state.head.version = Cluster::FOURTH;
     for number in 2..=last {
         cluster.node(number).labels.insert(name(7), name(8));
         remove_node(&mut cluster, number);
@@ -163,8 +157,6 @@ fn replacement_and_returning_node_need_the_scope_approver() {
         old: name(2),
         new: name(4),
     };
-    assert!(cluster.apply_as_operator(inherit.clone().into()).is_err());
-    cluster.state.head.version = Cluster::SIXTH;
     cluster.apply_as_operator(inherit.into()).unwrap();
     remove_node(&mut cluster, 2);
     rejoin(&mut cluster);
@@ -182,7 +174,6 @@ fn replacement_and_returning_node_need_the_scope_approver() {
 #[test]
 fn edited_scope_keeps_its_removed_node() {
     let mut cluster = updated_canary();
-    cluster.state.head.version = Cluster::SIXTH;
     let put = |number| PutScope {
         scope: Scope {
             name: name(9),

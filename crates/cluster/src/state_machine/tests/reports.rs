@@ -10,7 +10,6 @@
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::observation::{
     Database, IntentResult, Notice, Observation, Rejoin, Report,
 };
@@ -348,33 +347,16 @@ fn external_change_pauses_plan_once() {
 }
 
 #[test]
-fn update_that_allows_drift_clears_it_from_version_4() {
-    for (version, allow_drift, is_cleared) in [
-        (Cluster::FOURTH, true, true),
-        (Cluster::FOURTH, false, false),
-        (Cluster::THIRD, true, false),
-    ] {
-        let mut cluster = TestCluster::rolling(3, Strategy::default());
-        cluster.state.head.version = version;
-        cluster.plan().strategy.allow_drift = allow_drift;
-        cluster.node(2).drift = Some("replaced".to_owned());
-        cluster.update(2);
-        assert_eq!(cluster.node(2).drift.is_none(), is_cleared);
-    }
-}
-
-#[test]
-fn update_and_rollback_plan_clear_drift_from_version_7() {
-    for (version, kind, is_cleared) in [
-        (Cluster::SEVENTH, Kind::Update, true),
-        (Cluster::SIXTH, Kind::Update, false),
-        (Cluster::SEVENTH, Kind::Rollback, true),
-        (Cluster::SIXTH, Kind::Rollback, false),
-        (Cluster::SEVENTH, Kind::Restart, false),
+fn plan_clears_drift_if_it_chooses_the_binary_or_allows_drift() {
+    for (kind, allow_drift, is_cleared) in [
+        (Kind::Update, false, true),
+        (Kind::Rollback, false, true),
+        (Kind::Restart, false, false),
+        (Kind::Restart, true, true),
     ] {
         let mut cluster = granted();
-        cluster.state.head.version = version;
         cluster.plan().kind = kind;
+        cluster.plan().strategy.allow_drift = allow_drift;
         let progress = cluster.plan().nodes.get_mut(&name(2)).unwrap();
         progress.target = Some(new_binary());
         cluster.node(2).drift = Some("replaced".to_owned());
@@ -384,19 +366,14 @@ fn update_and_rollback_plan_clear_drift_from_version_7() {
         cluster.report_result(2, result, true).unwrap();
         assert_eq!(cluster.node_status(2), "Updated");
         let drift = &cluster.node(2).drift;
-        assert_eq!(drift.is_none(), is_cleared, "{kind:?} at {version}");
+        assert_eq!(drift.is_none(), is_cleared, "{kind:?}");
     }
 }
 
 #[test]
 fn rollback_clears_drift_only_if_the_running_binary_is_installed() {
-    for (version, installed, is_cleared) in [
-        (Cluster::SEVENTH, old_binary(), true),
-        (Cluster::SEVENTH, new_binary(), false),
-        (Cluster::SIXTH, old_binary(), false),
-    ] {
+    for (installed, is_cleared) in [(old_binary(), true), (new_binary(), false)] {
         let mut cluster = rolling_back();
-        cluster.state.head.version = version;
         cluster.node(2).drift = Some("replaced".to_owned());
         cluster.node(2).database = healthy(old_binary());
         cluster.node(2).database.installed = Some(installed.digest);
@@ -412,7 +389,6 @@ fn rollback_clears_drift_only_if_the_running_binary_is_installed() {
 fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
     let pauses = |change: fn(&mut TestCluster)| {
         let mut cluster = TestCluster::staging(3, Strategy::default());
-        cluster.state.head.version = Cluster::FOURTH;
         cluster.plan().strategy.allow_drift = true;
         let mut database = cluster.node(2).database.clone();
         database.installed = Some(new_binary().digest);
@@ -436,7 +412,6 @@ fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
     assert!(pauses(|it| it.plan().kind = Kind::Rollback));
     assert!(pauses(|it| it.plan().kind = Kind::Drain));
     assert!(pauses(|it| it.plan().strategy.allow_drift = false));
-    assert!(pauses(|it| it.state.head.version = Cluster::THIRD));
     assert!(pauses(|it| it.node(2).database = healthy(new_binary())));
     assert!(pauses(|it| {
         let rollback_target = old_binary();
@@ -447,7 +422,6 @@ fn allowed_drift_that_is_reported_before_the_preflight_does_not_pause() {
 #[test]
 fn allowed_drift_pauses_if_the_running_binary_is_unknown() {
     let mut cluster = TestCluster::staging(3, Strategy::default());
-    cluster.state.head.version = Cluster::FOURTH;
     cluster.plan().strategy.allow_drift = true;
     cluster.node(2).database.digest = None;
     let detail = "another file".to_owned();

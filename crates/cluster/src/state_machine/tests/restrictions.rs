@@ -6,7 +6,6 @@ use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::hold::Hold;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::strategy::Strategy;
@@ -56,9 +55,8 @@ fn restrictions_of(numbers: &[u64]) -> [Restriction; 2] {
 }
 
 /// Returns a new cluster with the approver `dba`.
-fn at_version(version: Cluster) -> TestCluster {
+fn new_cluster() -> TestCluster {
     let mut cluster = TestCluster::with_nodes(3);
-    cluster.state.head.version = version;
     let create = CreateToken {
         id: "dba".to_owned(),
         hash: Digest::of(b"dba"),
@@ -70,8 +68,8 @@ fn at_version(version: Cluster) -> TestCluster {
     cluster
 }
 
-fn with_scope(version: Cluster) -> TestCluster {
-    let mut cluster = at_version(version);
+fn with_scope() -> TestCluster {
+    let mut cluster = new_cluster();
     assert_eq!(lifted_by(&mut cluster, PutScope { scope: payments() }), []);
     cluster
 }
@@ -120,8 +118,8 @@ fn schedule(window: Option<&str>, cohorts: &[&str]) -> ScheduleRolls {
 }
 
 /// Returns a cluster with an open window, in which the release on offer is due.
-fn with_offer(version: Cluster) -> TestCluster {
-    let mut cluster = at_version(version);
+fn with_offer() -> TestCluster {
+    let mut cluster = new_cluster();
     let mut repository = trust_repository(&mut cluster);
     repository.metadata.offers.push(release());
     cluster.state.repositories.insert(repository);
@@ -130,8 +128,8 @@ fn with_offer(version: Cluster) -> TestCluster {
     cluster
 }
 
-fn with_rejected_offer(version: Cluster) -> TestCluster {
-    let mut cluster = with_offer(version);
+fn with_rejected_offer() -> TestCluster {
+    let mut cluster = with_offer();
     let create = Command::CreatePlan(spec(Strategy::default()));
     cluster.apply_as_operator(create).unwrap();
     cluster.plan().status = Status::RolledBack;
@@ -154,25 +152,24 @@ fn backup_of(source: &TestCluster) -> RestoreState {
     }
 }
 
-fn restored(source: &TestCluster, version: Cluster) -> TestCluster {
-    let mut target = at_version(version);
+fn restored(source: &TestCluster) -> TestCluster {
+    let mut target = new_cluster();
     assert_eq!(lifted_by(&mut target, backup_of(source)), []);
     target
 }
 
 #[test]
-fn replacing_or_deleting_a_scope_names_its_restrictions_from_version_seven() {
+fn replacing_or_deleting_a_scope_names_its_restrictions() {
     let name = payments().name;
     for command in [Command::from(unrestricted()), DropScope { name }.into()] {
-        let lifted = lifted_by(&mut with_scope(Cluster::SEVENTH), command.clone());
+        let lifted = lifted_by(&mut with_scope(), command);
         assert_eq!(lifted, restrictions_of(&[1, 2]));
-        assert_eq!(lifted_by(&mut with_scope(Cluster::SIXTH), command), []);
     }
 }
 
 #[test]
 fn editing_a_scope_lifts_restrictions_only_for_the_removed_nodes() {
-    let mut cluster = with_scope(Cluster::SEVENTH);
+    let mut cluster = with_scope();
     assert_eq!(lifted_by(&mut cluster, edit(&[3], &[])), []);
     assert_eq!(
         lifted_by(&mut cluster, edit(&[], &[1])),
@@ -193,7 +190,7 @@ fn editing_a_scope_lifts_restrictions_only_for_the_removed_nodes() {
 
 #[test]
 fn replacing_the_policy_names_the_window_and_omitted_cohorts() {
-    let mut cluster = with_offer(Cluster::SEVENTH);
+    let mut cluster = with_offer();
     assert_eq!(
         lifted_by(&mut cluster, schedule(Some(ALWAYS), &["a", "b"])),
         []
@@ -211,7 +208,7 @@ fn replacing_the_policy_names_the_window_and_omitted_cohorts() {
 
 #[test]
 fn lowering_approvals_is_named() {
-    let mut cluster = at_version(Cluster::SEVENTH);
+    let mut cluster = new_cluster();
     let snapshot_approvals = |count| ChangeSettings {
         snapshot_approvals: Some(count),
         ..ChangeSettings::default()
@@ -230,30 +227,29 @@ fn lowering_approvals_is_named() {
 
 #[test]
 fn rejected_release_stays_rejected_after_two_restores() {
-    let first = restored(&with_rejected_offer(Cluster::SEVENTH), Cluster::SEVENTH);
+    let first = restored(&with_rejected_offer());
     assert_eq!(blockers(&first), ["tried"]);
-    assert_eq!(blockers(&restored(&first, Cluster::SEVENTH)), ["tried"]);
-    let untried = restored(&with_offer(Cluster::SEVENTH), Cluster::SEVENTH);
+    assert_eq!(blockers(&restored(&first)), ["tried"]);
+    let untried = restored(&with_offer());
     assert_eq!(blockers(&untried), [""; 0]);
 }
 
 #[test]
 fn rejected_release_stays_rejected_after_its_plan_is_pruned() {
-    for (version, expected) in [(Cluster::SIXTH, None), (Cluster::SEVENTH, Some(PLAN))] {
-        let mut state = with_rejected_offer(version).state;
-        attempts::prune_plans(&mut state, |_| false);
-        let rows = persistence::all_rows(&state).unwrap();
-        let state = persistence::restore(rows.into_iter()).unwrap();
-        assert_eq!(attempts::plan_of(&state, &release().sha256), expected);
-    }
+    let mut state = with_rejected_offer().state;
+    attempts::prune_plans(&mut state, |_| false);
+    let rows = persistence::all_rows(&state).unwrap();
+    let state = persistence::restore(rows.into_iter()).unwrap();
+    assert_eq!(attempts::plan_of(&state, &release().sha256), Some(PLAN));
 }
 
 #[test]
 fn older_backup_holds_automatic_rolls_until_the_policy_is_repeated() {
-    let source = with_rejected_offer(Cluster::SIXTH);
-    assert_eq!(blockers(&restored(&source, Cluster::SIXTH)), [""; 0]);
+    let mut first = new_cluster();
+    let rows = managed_state::rows_without_attempts(&with_rejected_offer().state).unwrap();
+    managed_state::import(&mut first.state, &rows).unwrap();
     // A backup of the restored cluster must not end the wait.
-    let mut cluster = restored(&restored(&source, Cluster::SEVENTH), Cluster::SEVENTH);
+    let mut cluster = restored(&first);
     assert_eq!(blockers(&cluster), ["policy_unconfirmed"]);
     let manual = Command::CreatePlan(spec(Strategy::default()));
     assert!(cluster.fork().apply_as_operator(manual).is_ok());
@@ -271,9 +267,9 @@ fn restore_names_what_it_overrides_and_shortens_no_hold() {
         until_wall_ms,
         since_wall_ms: None,
     };
-    let mut source = with_scope(Cluster::SEVENTH);
+    let mut source = with_scope();
     source.state.head.holds.insert("anna".to_owned(), hold(1));
-    let mut target = at_version(Cluster::SEVENTH);
+    let mut target = new_cluster();
     lifted_by(&mut target, approvals(1));
     lifted_by(&mut target, unrestricted());
     let later = hold(target.wall_ms + 60_000);

@@ -2,7 +2,6 @@
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::plan::Status;
@@ -11,7 +10,6 @@ use aegis_updates_model::plans::strategy::Strategy;
 
 use crate::state_machine::commands::plan::roll_back_plan::targets;
 use crate::state_machine::commands::{CancelPlan, Command, Purpose, RollBackPlan};
-use crate::state_machine::refusal::Refusal;
 use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, old_binary};
 
 fn rollback() -> Command {
@@ -23,9 +21,8 @@ fn rollback() -> Command {
 }
 
 /// Returns a cluster in which `n2` is healthy on the old binary, but out of rotation.
-fn after_failed_rollback(version: Cluster) -> TestCluster {
+fn after_failed_rollback() -> TestCluster {
     let mut cluster = TestCluster::rolling(3, Strategy::default());
-    cluster.state.head.version = version;
     cluster.update(2);
     cluster.apply_as_operator(rollback()).unwrap();
     let purpose = Purpose::Rollback {
@@ -51,11 +48,8 @@ fn is_retried(cluster: &TestCluster) -> bool {
 }
 
 #[test]
-fn failed_rollback_is_retried_from_version_three() {
-    let result = after_failed_rollback(Cluster::SECOND).apply_as_operator(rollback());
-    assert_eq!(result, Err(Refusal::NothingToRollBack { plan: PLAN }));
-
-    let mut cluster = after_failed_rollback(Cluster::THIRD);
+fn failed_rollback_is_retried() {
+    let mut cluster = after_failed_rollback();
     cluster.apply_as_operator(rollback()).unwrap();
     let retry = &cluster.state.plans[&PlanId(2)];
     assert_eq!(retry.nodes.len(), 1);
@@ -64,24 +58,22 @@ fn failed_rollback_is_retried_from_version_three() {
 }
 
 #[test]
-fn cancellation_does_not_wait_for_an_inherited_slot_from_version_five() {
-    for (version, has_ended) in [(Cluster::FOURTH, false), (Cluster::FIFTH, true)] {
-        let mut cluster = after_failed_rollback(version);
-        cluster.apply_as_operator(rollback()).unwrap();
-        let plan = PlanId(2);
-        cluster
-            .apply_as_operator(CancelPlan { plan }.into())
-            .unwrap();
-        assert_eq!(cluster.state.plans[&plan].status.is_final(), has_ended);
-        assert!(cluster.holds_slot(2));
-        assert_eq!(is_retried(&cluster), has_ended);
-    }
+fn cancellation_does_not_wait_for_an_inherited_slot() {
+    let mut cluster = after_failed_rollback();
+    cluster.apply_as_operator(rollback()).unwrap();
+    let plan = PlanId(2);
+    cluster
+        .apply_as_operator(CancelPlan { plan }.into())
+        .unwrap();
+    assert!(cluster.state.plans[&plan].status.is_final());
+    assert!(cluster.holds_slot(2));
+    assert!(is_retried(&cluster));
 }
 
 #[test]
 fn only_a_node_that_this_update_left_out_of_service_is_retried() {
     let is_retried_after = |change: fn(&mut TestCluster)| {
-        let mut cluster = after_failed_rollback(Cluster::THIRD);
+        let mut cluster = after_failed_rollback();
         change(&mut cluster);
         is_retried(&cluster)
     };

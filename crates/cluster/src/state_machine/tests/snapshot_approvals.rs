@@ -3,7 +3,6 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, SnapshotId};
 use aegis_updates_model::base::limits::WRITE_BLOCK_MAX;
-use aegis_updates_model::base::version::Cluster;
 
 use super::snapshots::{advance_time, approve_snapshot, get_snapshot, propose};
 use crate::snapshots::{SnapshotLimits, Status};
@@ -11,7 +10,6 @@ use crate::state_machine::commands::{ChangeSettings, Command, ProposeSnapshot};
 use crate::state_machine::managed_state;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::snapshots::{approvals_needed, configured_approvals};
-use crate::state_machine::table::encode;
 use crate::state_machine::test_log::{TestCluster, name};
 
 fn require(count: usize) -> Command {
@@ -23,7 +21,6 @@ fn require(count: usize) -> Command {
 
 fn requiring(count: usize, voters: u64) -> TestCluster {
     let mut cluster = TestCluster::with_nodes(voters);
-    cluster.state.head.version = Cluster::THIRD;
     cluster.apply_as_operator(require(count)).unwrap();
     cluster
 }
@@ -150,25 +147,4 @@ fn proposal_cannot_extend_the_fence() {
         .unwrap();
     advance_time(&mut cluster, WRITE_BLOCK_MAX.0);
     assert!(is_aborted(&cluster, SnapshotId(1)));
-}
-
-#[test]
-fn second_cluster_version_stores_no_new_field() {
-    let mut cluster = TestCluster::with_nodes(3);
-    cluster.state.head.version = Cluster::SECOND;
-    for command in [require(3), limited(1, 1), without(&[3])] {
-        let result = cluster.apply_as_operator(command);
-        assert!(matches!(result, Err(Refusal::ClusterVersion { .. })));
-    }
-    let id = propose(&mut cluster, Some(Digest::of(b"other")));
-    for (member, state) in [(1, b"state"), (2, b"other"), (3, b"state")] {
-        approve_snapshot(&mut cluster, id, member, Digest::of(state));
-    }
-    assert!(is_aborted(&cluster, id));
-    let stored = encode(&(&cluster.state.head.cluster, get_snapshot(&cluster, id))).unwrap();
-    let stored = String::from_utf8_lossy(&stored);
-    assert!(stored.contains("snapshot_every"));
-    for field in ["snapshot_approvals", "approval_timeout", "majority_digest"] {
-        assert!(!stored.contains(field), "{field}");
-    }
 }

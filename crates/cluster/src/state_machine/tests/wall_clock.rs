@@ -4,7 +4,7 @@ use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
-use aegis_updates_model::base::version::Cluster;
+use aegis_updates_model::base::limits::TOKEN_TTL;
 use aegis_updates_model::plans::approval::Approval;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::Status;
@@ -15,21 +15,22 @@ use crate::journal::fact::Fact;
 use crate::state_machine::apply::{Outcome, apply};
 use crate::state_machine::approvals::valid_approvals;
 use crate::state_machine::commands::{
-    Command, CreateToken, HoldRolls, Purpose, ReleaseHold, RotateToken, Tick,
+    Command, CreateToken, FormCluster, HoldRolls, OpenTerm, Purpose, ReleaseHold, RotateToken, Tick,
 };
 use crate::state_machine::hold_gates::active_holds;
 use crate::state_machine::persistence::{all_rows, restore};
+use crate::state_machine::state::State;
 use crate::state_machine::submission::{Position, RequestKey, Submission};
-use crate::state_machine::test_log::{PLAN, START_WALL_MS as START, TestCluster, spec};
+use crate::state_machine::test_log::{
+    PLAN, START_WALL_MS as START, TestCluster, form_cluster, spec,
+};
 use crate::state_machine::wall_clock::{metadata_time_ms, stamp_ms};
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
 
 fn formed() -> TestCluster {
-    let mut cluster = TestCluster::with_nodes(3);
-    cluster.state.head.version = Cluster::FIFTH;
-    cluster
+    TestCluster::with_nodes(3)
 }
 
 /// Steps the hosts' clocks, and returns the replicated wall time after the next entry.
@@ -102,9 +103,9 @@ fn expiry(cluster: &TestCluster, id: &str) -> u64 {
 }
 
 #[test]
-fn clock_goes_back_only_as_far_as_it_jumped() {
+fn reset_clock_goes_back_only_as_far_as_it_jumped() {
     let mut cluster = formed();
-    assert_eq!(set_clocks(&mut cluster, START - DAY), START);
+    assert_eq!(set_clocks(&mut cluster, 1), START);
     set_clocks(&mut cluster, START + HOUR);
     set_clocks(&mut cluster, START + DAY);
     cluster.state = restore(all_rows(&cluster.state).unwrap().into_iter()).unwrap();
@@ -120,7 +121,6 @@ fn clock_goes_back_only_as_far_as_it_jumped() {
 #[test]
 fn cluster_that_was_formed_with_fast_clocks_follows_their_correction() {
     let mut cluster = formed();
-    cluster.state.head.version = Cluster::SEVENTH;
     issue(&mut cluster, "a", HOUR);
     let corrected = START - 30 * DAY;
     assert_eq!(
@@ -138,9 +138,27 @@ fn cluster_that_was_formed_with_fast_clocks_follows_their_correction() {
 }
 
 #[test]
+fn jump_before_the_formation_does_not_extend_the_first_token() {
+    let mut cluster = TestCluster {
+        state: State::default(),
+        term: 1,
+        wall_ms: START,
+        facts: Vec::new(),
+    };
+    cluster.apply_as_leader(OpenTerm { idle_ms: None }.into());
+    cluster.wall_ms = START + 30 * DAY;
+    let form = FormCluster {
+        token: Some(("first".to_owned(), Digest::of(b"first"))),
+        ..form_cluster()
+    };
+    cluster.apply_as_leader(form.into());
+    assert_eq!(set_clocks(&mut cluster, START), START);
+    assert_eq!(expiry(&cluster, "first"), START + TOKEN_TTL.0);
+}
+
+#[test]
 fn period_with_slow_clocks_neither_ends_nor_revives_a_token_or_a_hold() {
     let mut cluster = formed();
-    cluster.state.head.version = Cluster::SEVENTH;
     issue(&mut cluster, "expired", HOUR);
     issue(&mut cluster, "before", 10 * DAY);
     tick_after(&mut cluster, 2 * HOUR);
@@ -159,7 +177,6 @@ fn period_with_slow_clocks_neither_ends_nor_revives_a_token_or_a_hold() {
 #[test]
 fn false_window_starts_no_backup() {
     let mut cluster = TestCluster::rolling(3, Strategy::default());
-    cluster.state.head.version = Cluster::SEVENTH;
     let strategy = &mut cluster.plan().strategy;
     // The cluster's clock stands at 11:06.
     strategy.window = Some("daily 11:00-15:00".parse().unwrap());
@@ -176,29 +193,14 @@ fn old_jump_is_accepted_unless_it_is_longer_than_its_age() {
         let mut cluster = formed();
         set_clocks(&mut cluster, START + jump_ms);
         tick_after(&mut cluster, 8 * DAY);
-        assert_eq!(set_clocks(&mut cluster, START), START + 8 * DAY + kept_ms);
-    }
-}
-
-#[test]
-fn version_four_neither_goes_back_nor_stores_new_fields() {
-    let mut cluster = formed();
-    cluster.state.head.version = Cluster::FOURTH;
-    set_clocks(&mut cluster, START + DAY);
-    issue(&mut cluster, "a", HOUR);
-    renew(&mut cluster, "a", HOUR);
-    assert_eq!(set_clocks(&mut cluster, START), START + DAY);
-    for (_, row) in all_rows(&cluster.state).unwrap() {
-        for field in ["clock_history", "rotated_wall_ms", "since_wall_ms"] {
-            assert!(!String::from_utf8_lossy(&row).contains(field));
-        }
+        // A reset clock causes no setback, and so undoes only the recorded jumps.
+        assert_eq!(set_clocks(&mut cluster, 1), START + 8 * DAY + kept_ms);
     }
 }
 
 #[test]
 fn correction_closes_the_window_before_the_grant_is_checked() {
     let mut cluster = TestCluster::rolling(3, Strategy::default());
-    cluster.state.head.version = Cluster::FIFTH;
     cluster.plan().strategy.window = Some("daily 02:00-04:00".parse().unwrap());
     set_clocks(&mut cluster, START.next_multiple_of(DAY) + 3 * HOUR);
     let grant = cluster.grant(2, Purpose::Update, &[]);
@@ -208,7 +210,7 @@ fn correction_closes_the_window_before_the_grant_is_checked() {
 }
 
 #[test]
-fn tokens_and_holds_keep_their_lifetime_or_stay_expired() {
+fn tokens_and_holds_keep_their_lifetime_but_an_expired_token_stays_expired() {
     let mut cluster = formed();
     issue(&mut cluster, "expired", HOUR);
     issue(&mut cluster, "before", DAY);
@@ -218,15 +220,16 @@ fn tokens_and_holds_keep_their_lifetime_or_stay_expired() {
     renew(&mut cluster, "renewed", HOUR);
     set_clocks(&mut cluster, START + HOUR);
     set_clocks(&mut cluster, START);
-    let left = ["expired", "before", "renewed", "during"].map(|id| expiry(&cluster, id) - START);
-    assert_eq!(left, [0, DAY, HOUR, HOUR]);
-    assert_eq!(active_holds(&cluster.state).count(), 3);
+    let left = ["before", "renewed", "during"].map(|id| expiry(&cluster, id) - START);
+    assert_eq!(left, [DAY, HOUR, HOUR]);
+    let expired = &cluster.state.tokens[&"expired".to_owned()];
+    assert_eq!(expired.expires_wall_ms, START);
+    assert_eq!(active_holds(&cluster.state).count(), 4);
 }
 
 #[test]
 fn correction_brings_back_a_hold_but_not_a_token() {
     let mut cluster = formed();
-    cluster.state.head.version = Cluster::SIXTH;
     issue(&mut cluster, "held", HOUR);
     issue(&mut cluster, "released", HOUR);
     issue(&mut cluster, "admin", 2 * DAY);

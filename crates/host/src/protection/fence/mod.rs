@@ -30,7 +30,7 @@ use super::state_file::StateFile;
 use crate::helper::Job;
 use crate::helper::listener::{Obstacle, try_source};
 
-/// A listener of version 0.4.0 never confirms new terms.
+/// How long the listener may take to confirm new terms.
 const TERMS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns what would keep the daemon from the database at `host:port` behind a fence.

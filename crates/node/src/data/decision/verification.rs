@@ -36,8 +36,6 @@ pub(crate) struct Tolerance {
     pub accepted_earlier: BTreeSet<String>,
     /// No file ever held these models, so keeping the node out would not bring them back.
     pub unrecoverable: BTreeSet<String>,
-    /// A lower count that direct clients could explain is reported, which pauses the plan.
-    pub reports_possible_loss: bool,
 }
 
 #[derive(Default)]
@@ -84,7 +82,7 @@ pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
                 }
             } else if may_be_clients && is_changing(&loss, [reading, actual]) {
                 Finding::FewerRecords(loss)
-            } else if may_be_clients && tolerance.reports_possible_loss {
+            } else if may_be_clients {
                 lost(LossCause::Unexplained)
             } else {
                 verdict.missing.push(loss);
@@ -150,7 +148,6 @@ mod tests {
             accepted: BTreeSet::new(),
             accepted_earlier: BTreeSet::new(),
             unrecoverable: BTreeSet::new(),
-            reports_possible_loss: true,
         };
         let judge = |basis, actual| {
             let expected = Expected {

@@ -90,8 +90,7 @@ impl<H: DataHost> Check<'_, H> {
         let tolerance = self.tolerance(before.as_ref());
         let mut verdict = judge(&expected, &actual, &tolerance);
         // Find out whether clients are still changing a model that has shrunk.
-        let is_doubtful = !tolerance.reports_possible_loss && !verdict.missing.is_empty();
-        if is_live && (is_doubtful || verdict.findings.iter().any(Finding::is_lost)) {
+        if is_live && verdict.findings.iter().any(Finding::is_lost) {
             actual = self.host.count(Sampling::Settled).await?;
             verdict = judge(&expected, &actual, &tolerance);
         }
@@ -311,7 +310,6 @@ impl<H: DataHost> Check<'_, H> {
             accepted,
             accepted_earlier: restart.accepted().clone(),
             unrecoverable,
-            reports_possible_loss: !restart.task().cannot_record_loss,
         }
     }
 }

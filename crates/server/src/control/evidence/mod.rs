@@ -6,7 +6,6 @@
 //! unknown: it does not count as healthy, but it does not count as failed either.
 
 mod clocks;
-mod supported;
 
 use std::collections::BTreeMap;
 use std::mem::take;
@@ -20,7 +19,6 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX, RECONNECT_GRACE};
 use aegis_updates_model::base::shared::sorted_lookup;
-use aegis_updates_model::base::version;
 use aegis_updates_model::fleet::ca_rotation::Step;
 use aegis_updates_model::fleet::disk::DiskFault;
 use aegis_updates_model::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
@@ -61,8 +59,6 @@ struct TermSamples {
 struct HostRecord {
     /// The latest sample, and when it arrived.
     latest_sample: Option<(Instant, Arc<Sample>)>,
-    /// The cluster versions that the daemon supports, from the latest sample.
-    supports: Option<version::Supported>,
     /// The last completed CA rotation step, from the latest sample.
     rotation_step: Option<Step>,
     /// The index of the last log entry that the host reported as applied.
@@ -79,24 +75,11 @@ struct HostRecord {
 
 impl SampleStore {
     /// Records a host's health sample, received as the leader of `term`.
-    pub(crate) fn record_sample(
-        &self,
-        term: u64,
-        node: NodeName,
-        sample: Sample,
-        supports: Option<version::Supported>,
-    ) {
-        self.record_sample_at(term, node, sample, supports, Instant::now());
+    pub(crate) fn record_sample(&self, term: u64, node: NodeName, sample: Sample) {
+        self.record_sample_at(term, node, sample, Instant::now());
     }
 
-    fn record_sample_at(
-        &self,
-        term: u64,
-        node: NodeName,
-        sample: Sample,
-        supports: Option<version::Supported>,
-        now: Instant,
-    ) {
+    fn record_sample_at(&self, term: u64, node: NodeName, sample: Sample, now: Instant) {
         let mut samples = self.lock();
         let current = samples_for_term(&mut samples, term, now);
         let record = current.hosts.entry(node).or_default();
@@ -126,7 +109,6 @@ impl SampleStore {
         // supersedes those results.
         (record.last_probe, record.last_probe_success) = (None, None);
         record.latest_sample = Some((now, Arc::new(sample)));
-        record.supports = supports;
         drop(samples);
         self.arrived.notify_one();
     }
@@ -242,15 +224,7 @@ impl SampleStore {
         consensus: &ConsensusView,
     ) -> BTreeMap<NodeName, HostView> {
         let view = self.view(state, consensus);
-        let supported = self.supported(consensus.term);
-        let host_view = |(name, host): (NodeName, Host)| {
-            let supports = supported.get(&name).copied();
-            let host_view = HostView {
-                supports,
-                ..HostView::from(host)
-            };
-            (name, host_view)
-        };
+        let host_view = |(name, host): (NodeName, Host)| (name, HostView::from(host));
         view.hosts.clone().into_iter().map(host_view).collect()
     }
 
@@ -417,7 +391,7 @@ mod tests {
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         assert_eq!(host(&evidence, 3, start).liveness, Liveness::Unknown);
-        evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), None, after(500));
+        evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), after(500));
         assert_eq!(host(&evidence, 3, after(1_500)).fresh_health(), Some(true));
         let unreachable = host(&evidence, 3, after(4_500));
         assert_eq!(
@@ -445,10 +419,10 @@ mod tests {
             assert!(hosts.keys().eq(state.nodes.keys()));
             hosts[&first].fresh_health()
         };
-        evidence.record_sample_at(3, first.clone(), sample(true), None, start);
+        evidence.record_sample_at(3, first.clone(), sample(true), start);
         assert_eq!([health_at(3, 1), health_at(3, 4_000)], [Some(true), None]);
         assert_eq!(health_at(3, 2), Some(true));
-        evidence.record_sample_at(3, first.clone(), sample(false), None, start);
+        evidence.record_sample_at(3, first.clone(), sample(false), start);
         assert_eq!([health_at(3, 3), health_at(4, 4)], [Some(false), None]);
     }
 
@@ -459,7 +433,7 @@ mod tests {
         let mut cluster = TestCluster::with_nodes(3);
         cluster.node(1).sequence = 1;
         // This sample is from a removed host with the same name.
-        evidence.record_sample_at(3, name(2), sample(true), None, start);
+        evidence.record_sample_at(3, name(2), sample(true), start);
         let mut hosts = BTreeMap::new();
         for at in [60, 65].map(|seconds| start + Duration::from_secs(seconds)) {
             samples_for_term(&mut evidence.lock(), 3, at).update_hosts(
@@ -479,11 +453,11 @@ mod tests {
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         for (at, healthy) in [(0, true), (1_000, false), (2_000, false)] {
-            evidence.record_sample_at(3, "a".parse().unwrap(), sample(healthy), None, after(at));
+            evidence.record_sample_at(3, "a".parse().unwrap(), sample(healthy), after(at));
         }
         let unhealthy = host(&evidence, 3, after(2_500));
         assert_eq!(unhealthy.unhealthy_for, Some(Millis(1_500)));
-        evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), None, after(3_000));
+        evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), after(3_000));
         assert_eq!(host(&evidence, 3, after(3_000)).unhealthy_for, None);
     }
 
@@ -496,7 +470,7 @@ mod tests {
             ..sample(false)
         };
         for (at, sample) in [(start, unknown), (later, sample(false))] {
-            evidence.record_sample_at(3, "a".parse().unwrap(), sample, None, at);
+            evidence.record_sample_at(3, "a".parse().unwrap(), sample, at);
         }
         assert_eq!(host(&evidence, 3, later).unhealthy_for, Some(Millis(0)));
     }
@@ -520,7 +494,7 @@ mod tests {
             };
             let end = gap_seconds + 20;
             for at in [0].into_iter().chain(gap_seconds..=end).map(after) {
-                evidence.record_sample_at(3, "a".parse().unwrap(), leaderless.clone(), None, at);
+                evidence.record_sample_at(3, "a".parse().unwrap(), leaderless.clone(), at);
             }
             assert_eq!(
                 host(&evidence, 3, after(end)).unhealthy_for,
@@ -535,7 +509,7 @@ mod tests {
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         let name = || "a".parse().unwrap();
-        evidence.record_sample_at(3, name(), sample(false), None, start);
+        evidence.record_sample_at(3, name(), sample(false), start);
         evidence.record_probe_at(3, name(), true, after(4_000));
         evidence.record_probe_at(3, name(), false, after(5_000));
         let unreachable = host(&evidence, 3, after(6_000));
@@ -545,7 +519,7 @@ mod tests {
         );
         assert_eq!(unreachable.unreachable_for, Millis(6_000));
         assert_eq!(unreachable.since_last_serving, Some(Millis(2_000)));
-        evidence.record_sample_at(3, name(), sample(false), None, after(7_000));
+        evidence.record_sample_at(3, name(), sample(false), after(7_000));
         let status = host(&evidence, 3, after(7_500));
         assert_eq!(status.since_last_serving, None);
         assert_eq!(status.unhealthy_for, Some(Millis(500)));

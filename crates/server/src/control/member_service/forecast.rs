@@ -6,7 +6,6 @@ use aegis_updates_api::member::Preview;
 use aegis_updates_api::preview::deduct_skipped_waits;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::forecast::{Forecast, STRANDED_WRITES};
 use aegis_updates_model::plans::spec::{Kind, Spec};
@@ -112,7 +111,7 @@ impl MemberService {
         spec: &Spec,
         preview: &mut Preview,
     ) {
-        if spec.kind() == Kind::Drain || state.head.version < Cluster::SECOND {
+        if spec.kind() == Kind::Drain {
             return;
         }
         let peers = self.replica.member().peer_client();
@@ -145,7 +144,7 @@ impl MemberService {
             Some((node.node.as_str(), cautions))
         });
         let cautions = group_cautions(join_all(requests).await.into_iter().flatten());
-        deduct_skipped_waits(preview, spec, state.head.version);
+        deduct_skipped_waits(preview, spec);
         preview.cautions.extend(cautions);
     }
 }

@@ -13,10 +13,8 @@ use aegis_updates_host_os::is_local_address;
 use aegis_updates_model::base::address::host_and_port;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::forecast::HostCaution;
 use aegis_updates_model::plans::spec::{Kind, Release, Spec};
-use aegis_updates_model::released_text;
 use aegis_updates_raft::network::PeerClient;
 use futures_util::future::join_all;
 use tokio::task::JoinSet;
@@ -100,23 +98,11 @@ impl MemberService {
         cautions.unwrap_or_default()
     }
 
-    /// Returns the cautions for a leader that runs an older version.
-    pub(crate) async fn caution_texts(&self) -> Vec<String> {
-        let cautions = self.data_cautions().await;
-        cautions.into_iter().map(HostCaution::into_text).collect()
-    }
-
     /// Collects the data cautions from the plan's hosts. Returns one line per caution, with the
     /// nodes that reported it.
     pub(super) async fn collect_data_cautions(&self, state: &State, spec: &Spec) -> Vec<String> {
         if spec.kind() == Kind::Drain {
             return Vec::new();
-        }
-        // Data checks require cluster version 2, which `cluster finalize` enables.
-        if state.head.version < Cluster::SECOND {
-            return vec![
-                "data is not checked until you run `aegis-updates cluster finalize`".to_owned(),
-            ];
         }
         let peers = self.replica.member().peer_client();
         let nodes = state.nodes.values();
@@ -129,7 +115,7 @@ impl MemberService {
             let cautions = if node.member == self.replica.me() {
                 self.data_cautions().await
             } else {
-                timeout(CHECK_TIMEOUT, request_cautions(&peers, node.member))
+                client::request(&peers, node.member, wire::DATA_CAUTIONS, &(), CHECK_TIMEOUT)
                     .await
                     .unwrap_or_default()
             };
@@ -171,16 +157,6 @@ impl MemberService {
         }
         checks
     }
-}
-
-async fn request_cautions(peers: &PeerClient, member: MemberId) -> Vec<HostCaution> {
-    let typed = client::request(peers, member, wire::HOST_CAUTIONS, &(), CHECK_TIMEOUT);
-    if let Ok(cautions) = typed.await {
-        return cautions;
-    }
-    let texts = client::request(peers, member, wire::DATA_CAUTIONS, &(), CHECK_TIMEOUT);
-    let texts: Vec<String> = texts.await.unwrap_or_default();
-    texts.into_iter().map(released_text::host_caution).collect()
 }
 
 async fn request_check(

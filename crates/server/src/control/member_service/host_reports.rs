@@ -12,7 +12,6 @@ use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::QUORUM_ACK_AGE_MAX;
-use aegis_updates_model::base::version;
 use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::Observation;
 use aegis_updates_model::fleet::view::Sample;
@@ -123,12 +122,7 @@ impl MemberService {
         if is_leading && is_own_node {
             let evidence = self.replica.evidence();
             evidence.record_clock(view.term, from, request.wall_ms);
-            evidence.record_sample(
-                view.term,
-                request.node.clone(),
-                request.sample,
-                request.supports,
-            );
+            evidence.record_sample(view.term, request.node.clone(), request.sample);
             evidence.record_progress(
                 view.term,
                 &request.node,
@@ -159,7 +153,6 @@ impl MemberService {
         let request = SampleRequest {
             node,
             sample,
-            supports: Some(version::Supported::THIS_BUILD),
             wall_ms: Some(clock::wall_ms(&self.replica.clock().now())),
             ca_rotation_step: self.completed_rotation_step(),
             is_in_memory,

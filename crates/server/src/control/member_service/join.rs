@@ -8,12 +8,11 @@
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::{Command, JoinCluster};
-use aegis_updates_cluster::state_machine::refusal::{Refusal, UnsupportedMember};
+use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::{Reply, State};
 use aegis_updates_model::base::address::host_of;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
-use aegis_updates_model::base::version;
 use aegis_updates_raft::network::{JOIN, PeerIdentity};
 use aegis_updates_raft::{pki, store};
 
@@ -54,18 +53,6 @@ impl MemberService {
     /// Commits the join and issues the new member's certificate.
     async fn admit(&self, request: JoinRequest) -> JoinResponse {
         let host = host_of(&request.joiner.peer);
-        // A daemon that does not support the cluster version would stop at the first entry that it
-        // cannot decode.
-        let version = self.replica.state().head.version;
-        let supports = request.supports.unwrap_or(version::Supported::FIRST);
-        if !supports.includes(version) {
-            let members = vec![UnsupportedMember {
-                node: request.joiner.node,
-                supports: Some(supports),
-            }];
-            let refusal = Refusal::VersionUnsupported { version, members };
-            return JoinResponse::NotAdmitted(WriteError::Refused(refusal));
-        }
         if !requests_declared_key(&request) {
             return JoinResponse::NotAdmitted(WriteError::Refused(Refusal::BadJoinToken));
         }
@@ -144,10 +131,9 @@ impl MemberService {
 }
 
 /// Returns whether the certificate request is readable and is for the key that the host declared.
-/// Older builds declare none.
 fn requests_declared_key(request: &JoinRequest) -> bool {
     let requested = pki::public_key_hash(&request.csr_pem).map(Digest::from_bytes);
-    requested.is_ok_and(|requested| request.joiner.key.is_none_or(|key| key == requested))
+    requested.is_ok_and(|requested| request.joiner.key == Some(requested))
 }
 
 /// Returns whether an admitted host may receive a certificate. The state machine recognizes a retry

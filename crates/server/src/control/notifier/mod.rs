@@ -19,7 +19,6 @@ use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
 use aegis_updates_cluster::state_machine::commands::RecordNotified;
 use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_host_release::FetchConfig;
-use aegis_updates_model::base::version::Cluster;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -72,8 +71,7 @@ impl Failures {
 struct Notifier<'a> {
     service: &'a MemberService,
     network: &'a FetchConfig,
-    /// The local cursor of each receiver. Before cluster version 2, the state holds
-    /// only the lowest cursor.
+    /// The local cursor of each receiver. It is ahead of the stored one if recording that failed.
     cursors: Mutex<BTreeMap<&'static str, JournalCursor>>,
 }
 
@@ -139,7 +137,7 @@ impl Notifier<'_> {
             .max(own)
             .unwrap_or(shared)
             .max(shared);
-        if state.head.version >= Cluster::SECOND && !stored.contains_key(name) {
+        if !stored.contains_key(name) {
             return self.save_cursor(name, from).await;
         }
         let Ok(mut records) = self
@@ -215,17 +213,8 @@ impl Notifier<'_> {
     }
 
     async fn save_cursor(&self, name: &'static str, cursor: JournalCursor) {
-        let lowest = {
-            let mut cursors = self.cursors.locked();
-            cursors.insert(name, cursor);
-            cursors.values().copied().min().unwrap_or(cursor)
-        };
-        let state = self.service.replica().state();
-        if state.head.version >= Cluster::SECOND {
-            self.submit(cursor, Some(name.to_owned())).await;
-        } else if state.head.notified < Some(lowest) {
-            self.submit(lowest, None).await;
-        }
+        self.cursors.locked().insert(name, cursor);
+        self.submit(cursor, Some(name.to_owned())).await;
     }
 
     async fn submit(&self, position: JournalCursor, receiver: Option<String>) {

@@ -106,8 +106,7 @@ async fn dispatch(
             .await
         }
         wire::HOST_CHECK => handle(&body, |message| service.check_release(message)).await,
-        wire::DATA_CAUTIONS => handle(&body, async |()| service.caution_texts().await).await,
-        wire::HOST_CAUTIONS => handle(&body, async |()| service.data_cautions().await).await,
+        wire::DATA_CAUTIONS => handle(&body, async |()| service.data_cautions().await).await,
         wire::FORECAST => handle(&body, async |()| service.forecast().await).await,
         wire::NO_PEERS => handle(&body, async |()| service.has_no_peers().await).await,
         wire::STRANDS_WRITES => handle(&body, async |()| service.strands_writes().await).await,
@@ -140,10 +139,7 @@ async fn dispatch(
             })
             .await
         }
-        _ => text_response(
-            StatusCode::NOT_FOUND,
-            "this daemon version does not support the requested peer route",
-        ),
+        _ => text_response(StatusCode::NOT_FOUND, "there is no such route"),
     }
 }
 

@@ -2,8 +2,8 @@
 //! from Raft's own traffic.
 //!
 //! A message type is named after its path: `SubmitRequest` is sent to `SUBMIT`, and so on. Messages
-//! are encoded as MessagePack with field names, so that members of different releases can
-//! communicate. For the same reason, some paths and serialized names differ from their Rust names.
+//! are encoded as MessagePack with field names. A change to a path or a message needs a new cluster
+//! version.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use aegis_updates_cluster::state_machine::submission::RequestKey;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
-use aegis_updates_model::base::{msgpack, version};
+use aegis_updates_model::base::msgpack;
 use aegis_updates_model::fleet::ca_rotation::Step;
 use aegis_updates_model::fleet::intent::Permit;
 use aegis_updates_model::fleet::view::Sample;
@@ -28,7 +28,7 @@ use crate::control::service::{MembershipAction, WriteError};
 pub const SUBMIT: &str = "/peer/submit";
 pub const PERMIT: &str = "/peer/permit";
 pub const SAMPLE: &str = "/peer/sample";
-/// Reports the sender's disk fault to a voter, or that it has none. Older daemons lack this path.
+/// Reports the sender's disk fault to a voter, or that it has none.
 pub(crate) const DISK: &str = "/peer/disk";
 /// Returns what the cluster is waiting for, as the leader sees it.
 pub(crate) const EXPLAIN: &str = "/peer/explain";
@@ -36,31 +36,28 @@ pub const HOSTS: &str = "/peer/hosts";
 /// Returns the receiver's own latest health sample. Used when there is no leader to serve `HOSTS`.
 pub(crate) const OWN_HOST: &str = "/peer/own-host";
 pub(crate) const PREVIEW: &str = "/peer/preview";
-pub(crate) const HOST_CHECK: &str = "/peer/look";
-/// Returns warnings about what the host's data checks cannot verify. Requires cluster version 2.
+pub(crate) const HOST_CHECK: &str = "/peer/host-check";
+/// Returns warnings about what the host's data checks cannot verify.
 pub(crate) const DATA_CAUTIONS: &str = "/peer/data-cautions";
-/// The same as `DATA_CAUTIONS`, with their types. Older daemons lack it.
-pub(crate) const HOST_CAUTIONS: &str = "/peer/host-cautions";
-/// Returns the known reasons for which the host would refuse a restart. Older daemons lack it.
+/// Returns the known reasons for which the host would refuse a restart.
 pub(crate) const FORECAST: &str = "/peer/forecast";
-/// Returns the addresses from which the receiver's host connects to the sender's database. Older
-/// daemons lack it.
+/// Returns the addresses from which the receiver's host connects to the sender's database.
 pub(crate) const SOURCES: &str = "/peer/sources";
-/// Returns whether the receiver's database is known to replicate to no peer. Older daemons lack it.
+/// Returns whether the receiver's database is known to replicate to no peer.
 pub(crate) const NO_PEERS: &str = "/peer/no-peers";
-/// Returns `Forecast::strands_writes`, which also applies to a drain. Older daemons lack it.
+/// Returns `Forecast::strands_writes`, which also applies to a drain.
 pub(crate) const STRANDS_WRITES: &str = "/peer/strands-writes";
 /// Returns the last lines of the receiver's database log.
 pub(crate) const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.
 pub const COPIES: &str = "/peer/copies";
 pub const DELETE_COPY: &str = "/peer/delete-copy";
-pub const MEMBERSHIP: &str = "/peer/steer";
+pub const MEMBERSHIP: &str = "/peer/membership";
 /// Returns the certificate and key of the cluster's certificate authority (CA).
 pub(crate) const AUTHORITY: &str = "/peer/authority";
 pub(crate) const CERTIFY: &str = "/peer/certify";
-pub(crate) const ROTATE_CA: &str = "/peer/replace-ca";
-pub(crate) const CHUNK: &str = "/peer/piece";
+pub(crate) const ROTATE_CA: &str = "/peer/rotate-ca";
+pub(crate) const CHUNK: &str = "/peer/chunk";
 /// The response header with a release's total size, sent with a chunk if the member has the whole
 /// file.
 pub(crate) const SIZE_HEADER: &str = "x-size";
@@ -104,21 +101,13 @@ pub type PermitResponse = Result<(), WriteError>;
 pub struct SampleRequest {
     pub node: NodeName,
     pub sample: Sample,
-    /// The cluster versions that this host's daemon supports.
-    #[serde(default)]
-    pub supports: Option<version::Supported>,
-    /// The sender's wall clock when it sent the sample. Older daemons omit it.
-    #[serde(default)]
+    /// The sender's wall clock when it sent the sample.
     pub wall_ms: Option<u64>,
     /// The last step of a CA rotation that this host has completed.
-    #[serde(default)]
-    #[serde(rename = "replaced")]
     pub ca_rotation_step: Option<Step>,
     /// The index of the last entry that the sender has applied.
-    #[serde(default)]
     pub applied: Option<u64>,
     /// Whether the database is known to run without a data directory.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_in_memory: bool,
 }
 
@@ -126,7 +115,6 @@ pub struct SampleRequest {
 /// leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SampleResponse {
-    #[serde(rename = "leads")]
     pub is_leader: bool,
     pub quorum_ack_age_ms: Option<u64>,
 }
@@ -161,20 +149,15 @@ pub struct HostCheckRequest {
 pub struct HostCheck {
     pub disk_free_bytes: Option<u64>,
     /// Why the release cannot be installed on the host.
-    #[serde(rename = "unfit")]
     pub install_error: Option<String>,
     /// The release's size if its origin reports one, or the error from asking. `None` if the origin
     /// was not asked.
     pub artifact: Option<Result<Option<u64>, String>>,
     /// The release's size, if the host already has it. Other hosts can then fetch it from this one.
-    #[serde(rename = "has_bytes")]
     pub stored_bytes: Option<u64>,
     /// The path of the binary inside the release's archive, if this host has read it.
-    #[serde(default)]
     pub binary_path: Option<String>,
     /// The problems that `doctor` finds on the host.
-    #[serde(default)]
-    #[serde(rename = "wrong")]
     pub problems: Vec<String>,
 }
 
@@ -224,7 +207,7 @@ pub enum MembershipOperation {
         node: NodeName,
         act: MembershipAction,
     },
-    /// Changes nothing. Needs cluster version 7.
+    /// Changes nothing.
     CheckRemoval {
         node: NodeName,
         /// The learner that is promoted first.
@@ -240,12 +223,8 @@ pub type MembershipResponse = LeaderResponse<Result<Reply, WriteError>>;
 pub struct JoinRequest {
     pub joiner: JoinCluster,
     pub csr_pem: String,
-    /// The cluster versions that the joiner's daemon supports.
-    #[serde(default)]
-    pub supports: Option<version::Supported>,
     /// The cluster that already manages the joiner's database, according to the ownership marker
     /// file next to its binary.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owned_by: Option<String>,
 }
 
@@ -278,7 +257,6 @@ pub struct RotateCaRequest {
     pub actor: Principal,
     pub reason: Option<String>,
     /// The certificate and key of an existing CA to use, in PEM.
-    #[serde(rename = "given")]
     pub imported_ca: Option<(String, String)>,
 }
 
@@ -329,28 +307,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origin_error_is_read_from_text_only_for_older_leaders() {
-        let older = serde_json::json!({
+    fn only_a_failed_request_is_an_origin_error() {
+        let node = serde_json::json!({
             "node": "n1",
             "leads": false,
             "already_there": false,
-            "artifact_error": "failed to fetch https://example.com/db",
+            "forecast": aegis_updates_model::forecast::Forecast::default(),
         });
-        let mut node: PreviewNode = serde_json::from_value(older).unwrap();
-        assert!(node.has_origin_error());
-
+        let mut node: PreviewNode = serde_json::from_value(node).unwrap();
         let unfit = HostCheck {
             install_error: Some("no space for https://example.com/db".to_owned()),
             ..HostCheck::default()
         };
         unfit.apply_to(None, &mut node);
-        assert!(!node.has_origin_error());
+        assert_eq!(node.origin_failed, Some(false));
 
         let unreachable = HostCheck {
             artifact: Some(Err("connection refused".to_owned())),
             ..HostCheck::default()
         };
         unreachable.apply_to(None, &mut node);
-        assert!(node.has_origin_error());
+        assert_eq!(node.origin_failed, Some(true));
     }
 }

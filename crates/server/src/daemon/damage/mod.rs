@@ -23,7 +23,7 @@ use super::host;
 use super::identity::{self, Identity, PendingJoin};
 use super::own_files::OwnDirectory;
 use crate::config::Config;
-use crate::migration;
+use crate::migration::{self, format_1};
 
 pub(crate) const RUNBOOK: &str = "docs/runbooks/damaged-file.md";
 
@@ -72,7 +72,7 @@ impl Repair {
 /// Returns every damaged file on this host.
 pub(crate) fn find_all(config: &Config) -> Vec<Damage> {
     let dirs = DataDirectory::of(config);
-    if migration::is_needed(&dirs.data_dir) {
+    if format_1::is_needed(&dirs.data_dir) {
         return Vec::new();
     }
     let mut checks = vec![
@@ -124,8 +124,10 @@ pub(crate) fn check_before_start(config: &Config) -> Result<(), Error> {
 
 /// Replaces an error of the Raft store with one that names the damaged file, if there is one.
 pub(crate) fn explain(config: &Config, error: Error) -> Error {
-    if matches!(error, Error::Store(_) | Error::Start(_))
-        && let Err(damage) = check_store(config, &DataDirectory::of(config))
+    if matches!(
+        error,
+        Error::Store(_) | Error::Start(_) | Error::Format(migration::Error::Store(_))
+    ) && let Err(damage) = check_store(config, &DataDirectory::of(config))
     {
         return Error::Files(damage.into());
     }
@@ -138,7 +140,7 @@ pub(crate) fn check_leftovers(config: &Config) -> Result<(), files::Error> {
     check_identity(config, &dirs)?;
     check_marker(config)?;
     check_pending_join(&dirs)?;
-    if !migration::is_needed(&dirs.data_dir) {
+    if !format_1::is_needed(&dirs.data_dir) {
         tls::check_authority_keys_readable(&dirs.tls)?;
         check_ledger(config, &dirs)?;
     }

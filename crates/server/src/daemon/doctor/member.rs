@@ -194,14 +194,14 @@ fn describe_removal(waits: &[Wait]) -> Option<String> {
 /// Asks the local daemon whether it is in contact with a majority.
 pub(super) async fn check_quorum(config: &Config, path: &Path) -> Option<String> {
     let client = local_client(config, Some(Consistency::Local))?;
-    // Starting the other daemons does not help after a restore, so report that cause first.
+    // Starting the other daemons does not help after a restore or in an upgrade, so report that first.
     let summary: Option<Summary> = client.summary().await.ok();
     let waits = summary.map(|summary| summary.waits).unwrap_or_default();
     if let Some(removal) = describe_removal(&waits) {
         return Some(removal);
     }
     let is_halted = |wait: &Wait| match &*wait.code {
-        "history_diverged" | "majority_restored" => true,
+        "history_diverged" | "majority_restored" | "upgrade_unfinished" => true,
         "outdated_member" => wait.subject.as_deref() == Some(config.node.name.as_str()),
         _ => false,
     };

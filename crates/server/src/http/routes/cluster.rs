@@ -1,17 +1,15 @@
-//! Routes for the cluster as a whole: status, summary, settings, leadership transfer, rotating the
-//! certificate authority (CA) and raising the cluster version, which enables newer features.
-
-use std::collections::BTreeMap;
+//! Routes for the cluster as a whole: status, summary, settings, leadership transfer and rotating
+//! the certificate authority (CA).
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{
-    Cluster, Finalize, Finalized, ReplaceCa, SettingsRequest, StateDigest, TransferLeaderRequest,
+    Cluster, ReplaceCa, SettingsRequest, StateDigest, TransferLeaderRequest,
 };
 use aegis_updates_api::summary::{Summary, SummaryInputs};
 use aegis_updates_cluster::advice::daemon_unit::name_shared_instances;
 use aegis_updates_cluster::advice::wait_reasons::REPLACING_CA;
 use aegis_updates_cluster::advice::{restores, wait_reasons};
-use aegis_updates_cluster::state_machine::commands::{ChangeSettings, RaiseVersion};
+use aegis_updates_cluster::state_machine::commands::ChangeSettings;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
@@ -28,7 +26,6 @@ routes! {
     POST "/cluster/leader" Admin "Transfer leadership to another member" transfer;
     POST "/cluster/settings" Admin "Change cluster-wide settings" set;
     POST "/cluster/ca" Admin "Rotate the cluster's certificate authority" replace_ca;
-    POST "/cluster/finalize" Admin "Raise the cluster version permanently" finalize;
 }
 
 async fn show(call: Call) -> Result<Cluster, Problem> {
@@ -116,22 +113,6 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     let mut summary = expiries.annotate(summary, core.wall_ms());
     name_shared_instances(&state_read.state, &mut summary.waits);
     Ok(summary)
-}
-
-/// Raises the cluster version permanently. Daemons that do not support the new version can no
-/// longer start.
-async fn finalize(call: Call, body: Finalize) -> Result<Finalized, Problem> {
-    let raise = RaiseVersion {
-        to: body.version,
-        // The leader fills this in, because only it knows what every member supports.
-        supported: BTreeMap::new(),
-    };
-    let WriteOutcome { changed } = call.submit(raise).await?.into();
-    let (state_read, _) = call.read_back().await?;
-    Ok(Finalized {
-        changed,
-        version: state_read.state.head.version,
-    })
 }
 
 async fn set(call: Call, body: SettingsRequest) -> Result<WriteOutcome, Problem> {

@@ -13,9 +13,9 @@ use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::{balancer_waits, spec};
 
-use super::compat::read_back_plan;
 use super::resolve_release;
 use super::strategy::merge_deadlines;
+use super::updates::read_back_plan;
 use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
@@ -43,7 +43,7 @@ async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWriteResponse, Prob
     };
     let command = EditPlan {
         plan: id,
-        kept_waits: balancer_waits::kept(&requested, &deadlines, state.head.version),
+        kept_waits: balancer_waits::kept(&requested, &deadlines),
         deadlines,
         source,
         // Omitted fields were filled in from the plan read above. Require that revision, so that

@@ -5,8 +5,7 @@
 //! even though the HTTP status is 200.
 
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};
-use aegis_updates_api::schema::WrittenPlan;
+use aegis_updates_api::plans::{PlanIdOnly, PlanRef, PlanWriteResponse};
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde::Serialize;
@@ -29,7 +28,6 @@ struct ExecuteResponseBody {
     message: String,
     /// Null unless `success` is false.
     error: Option<String>,
-    #[schema(value_type = WrittenPlan)]
     plan: PlanRef,
 }
 
@@ -55,7 +53,7 @@ impl Respond for ExecuteResponse {
                 )
             }
             // The plan was started, but could not be read back.
-            PlanRef::Named { id } => (
+            PlanRef::Named(PlanIdOnly { id }) => (
                 format!("plan {id} was started; its status is unknown"),
                 self.has_waited,
             ),

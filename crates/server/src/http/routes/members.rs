@@ -2,10 +2,9 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{Member, MemberAddressRequest, Members, ReplaceMemberRequest};
-use aegis_updates_cluster::state_machine::commands::{Apply as _, InheritNode};
+use aegis_updates_cluster::state_machine::commands::InheritNode;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::base::version::Cluster;
 
 use crate::control::service::MembershipAction;
 use crate::http::call::{Call, node_name};
@@ -64,11 +63,9 @@ async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome,
     let needs_promotion =
         (is_voter(&old)?, is_voter(&new)?) == (true, false) && is_below_voter_limit;
     let promoted = needs_promotion.then(|| new.clone());
-    if state.head.version >= Cluster::SEVENTH {
-        let (core, actor) = (&call.api.core, call.principal.clone());
-        core.check_removal(actor, old.clone(), promoted.clone())
-            .await?;
-    }
+    let (core, actor) = (&call.api.core, call.principal.clone());
+    core.check_removal(actor, old.clone(), promoted.clone())
+        .await?;
     if let Some(promoted) = promoted {
         change(&call, promoted, MembershipAction::Promote).await?;
     }
@@ -76,9 +73,7 @@ async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome,
         old: old.clone(),
         new,
     };
-    if state.head.version >= inherit.min_cluster_version() {
-        call.submit_unkeyed(inherit).await?;
-    }
+    call.submit_unkeyed(inherit).await?;
     change(&call, old, MembershipAction::Remove).await
 }
 

@@ -3,7 +3,6 @@
 pub(crate) mod artifacts;
 pub(crate) mod cache;
 pub(crate) mod cluster;
-pub(crate) mod compat;
 pub(crate) mod edit;
 pub(crate) mod epochs;
 pub(crate) mod events;
@@ -27,3 +26,4 @@ pub(crate) mod snapshots;
 pub(crate) mod start_plan;
 pub(crate) mod strategy;
 pub(crate) mod tokens;
+pub(crate) mod updates;

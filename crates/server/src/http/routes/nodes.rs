@@ -18,8 +18,8 @@ use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::data::copy::CopyInfo;
 
-use super::compat::read_back_plan;
 use super::plan_request::DRAIN_MAX;
+use super::updates::read_back_plan;
 use crate::control::service::WriteError;
 use crate::http::call::{Call, check_duration_range, duration};
 use crate::http::error::Problem;

@@ -19,7 +19,7 @@ use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::approval::statement;
 use aegis_updates_model::plans::data_policy::RehearsalReview;
 
-use super::compat::read_back_plan;
+use super::updates::read_back_plan;
 use crate::http::call::{Call, parse_node_names, truncate_input};
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
@@ -59,20 +59,13 @@ async fn approvals(call: Call) -> Result<Approvals, Problem> {
 }
 
 async fn approve(call: Call, body: Approve) -> Result<PlanWriteResponse, Problem> {
-    approve_plan(&call, call.plan()?, body).await
-}
-
-pub(crate) async fn approve_plan(
-    call: &Call,
-    plan: PlanId,
-    body: Approve,
-) -> Result<PlanWriteResponse, Problem> {
+    let plan = call.plan()?;
     let command = ApprovePlan {
         plan,
         revision: body.revision,
         signature: body.signature,
     };
-    submit_for_plan(call, plan, command).await
+    submit_for_plan(&call, plan, command).await
 }
 
 async fn pause(call: Call) -> Result<PlanWriteResponse, Problem> {
@@ -123,8 +116,7 @@ async fn cancel(call: Call) -> Result<PlanWriteResponse, Problem> {
 async fn rollback(call: Call, body: RollBack) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
     let nodes = body.nodes.as_deref().map(parse_node_names).transpose()?;
-    let mut data =
-        super::plan_request::data_policy(&call, &body.accept_loss, body.skip_rehearsal).await?;
+    let mut data = super::plan_request::data_policy(&body.accept_loss, body.skip_rehearsal)?;
     let covered = body.accept_loss_on.as_deref();
     let covered = covered.map(parse_node_names).transpose()?;
     data.accept_loss_on = covered.map(Vec::from_iter);
@@ -158,7 +150,7 @@ async fn skip(call: Call) -> Result<PlanWriteResponse, Problem> {
 }
 
 /// Submits a command for `plan` and returns the resulting plan.
-pub(crate) async fn submit_for_plan(
+async fn submit_for_plan(
     call: &Call,
     plan: PlanId,
     command: impl Into<Command>,

@@ -13,7 +13,6 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::limits::{HARD_FORK_UNREACHABLE_AFTER, NODES_MAX};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::spec::{Release, Spec};
@@ -64,7 +63,7 @@ pub(crate) async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedP
     };
     let drain = drain(&body)?;
     // A rehearsal is a trial run of the binary on a copy of the data.
-    let mut data = data_policy(call, &body.accept_loss, body.skip_rehearsal).await?;
+    let mut data = data_policy(&body.accept_loss, body.skip_rehearsal)?;
     data.rehearse_only = body.rehearse_only;
     data.review = (body.review && drain.is_none()).then_some(RehearsalReview::Requested);
     data.restore_copy.clone_from(&body.restore_copy);
@@ -96,18 +95,15 @@ pub(crate) async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedP
         strategy.unreachable_after = HARD_FORK_UNREACHABLE_AFTER;
     }
     let mut spec = Spec {
-        kept_waits: balancer_waits::kept(
-            &requested["deadlines"],
-            &strategy.deadlines,
-            state.head.version,
-        ),
+        kept_waits: balancer_waits::kept(&requested["deadlines"], &strategy.deadlines),
         drain_ms: drain.map(|drain| drain.0),
         release,
         nodes,
         strategy,
         data,
     };
-    check_restore(&state, &spec)?;
+    spec.check_restore()
+        .map_err(|why| Kind::MalformedBody.problem(why.to_string()))?;
     // The update is also irreversible if it repeats an earlier plan's data conversion on more nodes.
     if let Some(release) = &mut spec.release {
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
@@ -120,8 +116,8 @@ pub(crate) async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedP
     })
 }
 
-/// Applies the rule for breaking changes where the state machine cannot: below cluster version 7,
-/// and to `newer` metadata that is not stored yet.
+/// Applies the rule for breaking changes. Unlike the state machine, this also covers `newer`
+/// metadata that is not stored yet.
 fn check_breaking_changes(
     state: &State,
     newer: Option<&Metadata>,
@@ -144,17 +140,6 @@ fn check_breaking_changes(
     })
 }
 
-/// Validates a request to restore a data-directory copy.
-fn check_restore(state: &State, spec: &Spec) -> Result<(), Problem> {
-    // A preview is not a log entry, so an older leader would preview an ordinary restart.
-    let (asked, current) = (Cluster::THIRD, state.head.version);
-    if spec.data.restore_copy.is_some() && current < asked {
-        return Err(Refusal::ClusterVersion { asked, current }.into());
-    }
-    spec.check_restore()
-        .map_err(|why| Kind::MalformedBody.problem(why.to_string()))
-}
-
 /// Returns whether an earlier plan rolled this release as a hard fork, and every node still has to
 /// cross that fork. This is the case after the plan was rolled back.
 fn was_hard_fork(state: &State, release: &Release) -> bool {
@@ -174,22 +159,13 @@ fn was_hard_fork(state: &State, release: &Release) -> bool {
 }
 
 /// Builds the plan's data policy: which kinds of data loss the operator accepts, and whether to
-/// skip the rehearsal. Before cluster version 2 there are no data checks, so the default is
-/// returned.
-pub(crate) async fn data_policy(
-    call: &Call,
+/// skip the rehearsal.
+pub(crate) fn data_policy(
     accept_loss: &[String],
     skip_rehearsal: bool,
 ) -> Result<DataPolicy, Problem> {
-    let policy = DataPolicy::new(accept_loss, skip_rehearsal)
-        .map_err(|why| Kind::MalformedBody.problem(why.to_string()))?;
-    let is_supported =
-        policy.is_default() || call.read().await?.state.head.version >= Cluster::SECOND;
-    Ok(if is_supported {
-        policy
-    } else {
-        DataPolicy::default()
-    })
+    DataPolicy::new(accept_loss, skip_rehearsal)
+        .map_err(|why| Kind::MalformedBody.problem(why.to_string()))
 }
 
 /// Returns the duration of a drain, or `None` for other kinds of plan. A drain must have exactly
@@ -268,7 +244,7 @@ fn scope_nodes(state: &State, scope: &ScopeName) -> Result<BTreeSet<NodeName>, P
     nodes.retain(|name| state.nodes.contains_key(name));
     if nodes.is_empty() {
         let remedy = format!(
-            "every node of this scope was removed; run `aegis-updates scope add-node {scope} NODE` (below cluster version 7, `scope set` with its approvers and policy)"
+            "every node of this scope was removed; run `aegis-updates scope add-node {scope} NODE`"
         );
         return Err(Problem::from(Refusal::EmptyNodes).help(remedy));
     }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use aegis_updates_api::member::{HostView, StateRead};
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
-    CreatePlan, DryRunOutcome, DryRunResponse, ExplainedWait, Explanation, PlanNodes, PlanResponse,
-    Plans, Preview,
+    CreatePlan, DryRunOutcome, DryRunResponse, Explanation, PlanNodes, PlanResponse, Plans, Preview,
 };
+use aegis_updates_api::split;
 use aegis_updates_cluster::advice::daemon_unit::name_shared_instances;
 use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_cluster::advice::{attention, quorum, wait_reasons};
@@ -158,13 +158,11 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
             waits
         }
     };
-    let run_ms = state_read.state.run_ms();
-    let waits = waits.into_iter();
     Ok(Explanation {
         plan: id,
         status: PlanStatus::from(&plan.status),
         detail: wait_reasons::plan_detail(plan),
-        waits: waits.map(|wait| ExplainedWait::new(wait, run_ms)).collect(),
+        waits,
         stale_ms: state_read.stale_ms,
     })
 }
@@ -178,22 +176,22 @@ async fn current_waits(
     if let Some(halted) = call.api.core.consensus().halted {
         return Ok(vec![halted]);
     }
-    let response = call.before_deadline(call.api.core.explain()).await;
-    match response.unwrap_or(Err(Unavailable::QuorumLost)) {
-        Ok(waits) => Ok(waits),
+    let core = &call.api.core;
+    let (response, hosts) = tokio::join!(call.before_deadline(core.explain()), core.hosts());
+    let state = &state_read.state;
+    let mut waits = match response.unwrap_or(Err(Unavailable::QuorumLost)) {
+        Ok(waits) => waits,
+        Err(unavailable) if state_read.stale_ms.is_none() => return Err(unavailable.into()),
+        Err(_) if split::explains_missing_quorum(state, &hosts) => Vec::new(),
         // A local read must work without a leader, so report the missing leader as what the plan is
         // waiting for.
-        Err(unavailable) if state_read.stale_ms.is_some() => {
-            let code = unavailable_code(unavailable);
-            Ok(vec![quorum::no_leader(
-                &state_read.state,
-                plan,
-                code,
-                &unavailable.to_string(),
-            )])
+        Err(unavailable) => {
+            let (code, why) = (unavailable_code(unavailable), unavailable.to_string());
+            vec![quorum::no_leader(state, plan, code, &why)]
         }
-        Err(unavailable) => Err(unavailable.into()),
-    }
+    };
+    split::explain(&hosts, &mut waits);
+    Ok(waits)
 }
 
 fn describe_outcome(outcome: dry_run::Outcome) -> DryRunOutcome {

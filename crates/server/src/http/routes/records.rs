@@ -8,6 +8,7 @@ use aegis_updates_cluster::snapshots::{StateSnapshot, Status};
 use aegis_updates_cluster::state_machine::commands::RestoreState;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::{managed_state, persistence};
+use aegis_updates_model::base::version::Cluster;
 
 use crate::http::call::Call;
 use crate::http::error::Problem;
@@ -48,7 +49,7 @@ async fn get(call: Call) -> Result<Records, Problem> {
 }
 
 async fn restore(call: Call, body: Restore) -> Result<WriteOutcome, Problem> {
-    check_version(&call, &body).await?;
+    check_version(&body)?;
     let rows = body.rows.into_iter().map(|row| (row.key, row.value));
     let command = RestoreState {
         cluster: body.cluster,
@@ -58,23 +59,13 @@ async fn restore(call: Call, body: Restore) -> Result<WriteOutcome, Problem> {
     Ok(call.submit(command).await?.into())
 }
 
-/// Rejects a backup from a newer cluster version, whose rows may have fields that a member drops.
-///
-/// The check is not part of applying the entry: older members would skip it and diverge.
-async fn check_version(call: &Call, backup: &Restore) -> Result<(), Problem> {
+/// Rejects a backup from a newer cluster version, whose rows may have fields that this build drops.
+fn check_version(backup: &Restore) -> Result<(), Refusal> {
     let rows = backup.rows.iter();
     let rows = rows.map(|row| (row.key.as_str(), row.value.as_bytes()));
-    let Some(backup_version) = managed_state::cluster_version(rows) else {
-        return Ok(());
-    };
-    let current = call.read().await?.state.head.version;
-    if backup_version <= current {
-        return Ok(());
+    let current = Cluster::CURRENT;
+    match managed_state::cluster_version(rows) {
+        Some(asked) if asked > current => Err(Refusal::ClusterVersion { asked, current }),
+        _ => Ok(()),
     }
-    let help = format!(
-        "the backup is from a cluster at version {backup_version}: upgrade aegis-updates on every member, \
-         run `aegis-updates cluster finalize`, and restore again"
-    );
-    let asked = backup_version;
-    Err(Problem::from(Refusal::ClusterVersion { asked, current }).help(help))
 }

@@ -1,21 +1,18 @@
 //! Routes for scopes. A scope is a named group of nodes that is updated separately and can have its
 //! own approvers.
 //!
-//! Scope names have the same syntax as node names, so `node_name` parses them. The approval and
-//! rollback routes infer the plan from the scope. If no single plan fits, they return `NoPlanMeant`
-//! (409).
+//! Scope names have the same syntax as node names, so `node_name` parses them.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::StateRead;
-use aegis_updates_api::plans::{Approve, PlanWriteResponse};
 use aegis_updates_api::scopes::{
     EditScopeRequest, Partitions, PutScopeRequest, Scope, ScopeResponse, Scopes, SelectNodes,
 };
 use aegis_updates_cluster::journal::fact::Fact;
-use aegis_updates_cluster::state_machine::commands::{DropScope, EditScope, RollBackPlan};
+use aegis_updates_cluster::state_machine::commands::{DropScope, EditScope};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::{commands, rollback_preference};
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
@@ -24,10 +21,8 @@ use aegis_updates_model::scopes;
 use futures_util::TryStreamExt as _;
 
 use super::export::pages;
-use super::plan_control::{approve_plan, submit_for_plan};
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
-use crate::http::error_kind::Kind;
 use crate::http::parameters::READ;
 use crate::http::route::routes;
 
@@ -37,8 +32,6 @@ routes! {
     PUT "/scopes/{scope}" Admin "Create or replace a scope" put;
     POST "/scopes/{scope}/nodes" Admin "Add nodes to a scope or remove them" edit;
     DELETE "/scopes/{scope}" Admin "Remove a scope" remove;
-    POST "/scopes/{scope}/approvals" Approver "Approve the scope's only pending update" approve;
-    POST "/scopes/{scope}/rollback" Operator "Roll back the scope's latest update" rollback;
     GET "/scopes/{scope}/partitions" Viewer "List the hosts that were unreachable during the scope's latest update" partitions;
     POST "/cluster/scope-status" Viewer "Get the status of any group of nodes, as if it were a scope" selection_status;
 }
@@ -95,30 +88,6 @@ async fn selection_status(call: Call, body: SelectNodes) -> Result<ScopeResponse
     };
     let scope = Scope::from_state(&selection, &state);
     Ok(ScopeResponse { scope, stale_ms })
-}
-
-async fn approve(call: Call, body: Approve) -> Result<PlanWriteResponse, Problem> {
-    let plan = read_scope(&call).await?.0.pending_update();
-    let plan = plan.map_err(|why| Kind::NoPlanMeant.problem(why))?;
-    approve_plan(&call, plan, body).await
-}
-
-async fn rollback(call: Call) -> Result<PlanWriteResponse, Problem> {
-    let (scope, StateRead { state, .. }) = read_scope(&call).await?;
-    let ambiguous = |why| Kind::NoPlanMeant.problem(why);
-    let plan = scope.last_executed_update().map_err(ambiguous)?;
-    let nodes = state.plan(plan)?.nodes.keys();
-    scope.check_contains_nodes(plan, nodes).map_err(ambiguous)?;
-    submit_for_plan(
-        &call,
-        plan,
-        RollBackPlan {
-            plan,
-            nodes: None,
-            data: Default::default(),
-        },
-    )
-    .await
 }
 
 /// Lists the journal records in which a host became unreachable (`CutOff`) or reachable again

@@ -10,7 +10,6 @@ use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_cluster::state_machine::{commands, managed_state, snapshots};
 use aegis_updates_model::base::ids::SnapshotId;
-use aegis_updates_model::base::version::Cluster;
 
 use crate::control::service::WriteError;
 use crate::http::call::{Call, truncate_input};
@@ -35,8 +34,7 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         snapshots: rows.map(|row| Snapshot::from_state(row, state)).collect(),
         last_epoch: state.head.snapshot_epoch,
         pending: state.snapshots.open().count(),
-        approvals_needed: Some(snapshots::approvals_needed(state)),
-        accepts_limits: state.head.version >= Cluster::THIRD,
+        approvals_needed: snapshots::approvals_needed(state),
         // Whether a snapshot in progress is blocking writes to the operator-managed state.
         fenced: snapshots::blocking_snapshot(state).is_some(),
         // The current digest of that state.

@@ -18,9 +18,9 @@ use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::{plan, spec};
 
-use super::compat::{create_plan, read_back_plan};
 use super::plan_request;
 use super::plan_request::ValidatedPlan;
+use super::updates::{create_plan, read_back_plan};
 use crate::http::call::{Call, node_name};
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;

@@ -1,13 +1,12 @@
 //! Parses the `strategy` object of a plan request, which controls how nodes are updated, and its
 //! nested `deadlines` object, which holds the timeouts.
 //!
-//! Both arrive as raw JSON, so that shorthand and deprecated fields can be rewritten before they
-//! are deserialized.
+//! Both arrive as raw JSON, so that shorthand can be rewritten before they are deserialized.
 
-use aegis_updates_model::plans::deadlines::{Deadlines, InFlight};
+use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::max_unavailable::{AtOnce, Share};
 use aegis_updates_model::plans::strategy::Strategy;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use crate::http::call::{Call, duration, malformed_body};
 use crate::http::error::Problem;
@@ -25,35 +24,10 @@ pub(crate) async fn strategy(call: &Call, mut input: Value) -> Result<Strategy, 
         let node_count = call.read().await?.state.nodes.len();
         input["max_unavailable"] = AtOnce::Share(share).resolve(node_count).into();
     }
-    if let Some(Value::Object(deadlines)) = input.get_mut("deadlines") {
-        translate_drain_then(deadlines)?;
-    }
     if let Ok(defaults) = serde_json::to_value(Strategy::default()) {
         check_durations(&defaults, &input)?;
     }
     serde_json::from_value(input).map_err(|error| malformed_body(&error))
-}
-
-/// Replaces the deprecated `drain_then` with the equivalent `in_flight`, which decides what happens
-/// if requests are still in flight when the drain times out.
-///
-/// Responses never contain `drain_then`, because released clients reject unknown fields in a plan's
-/// strategy.
-fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Problem> {
-    let Some(drain_then) = deadlines.remove("drain_then") else {
-        return Ok(());
-    };
-    let malformed =
-        |why| Kind::MalformedBody.problem(format!("strategy field `drain_then`: {why}"));
-    let in_flight = match drain_then.as_str() {
-        Some("proceed") => InFlight::Drain,
-        Some("fail") => InFlight::Finish,
-        _ => return Err(malformed("expected `proceed` or `fail`")),
-    };
-    match deadlines.insert("in_flight".to_owned(), json!(in_flight)) {
-        Some(_) => Err(malformed("cannot be combined with `in_flight`")),
-        None => Ok(()),
-    }
 }
 
 /// Applies a partial `deadlines` object to a plan's current deadlines. Omitted fields keep their

@@ -11,7 +11,6 @@ use aegis_updates_cluster::state_machine::commands::{
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
-use aegis_updates_model::base::version::Supported;
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::network::{JOIN, request_join};
 use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
@@ -66,10 +65,6 @@ impl ChaosCluster {
                 url_allow: vec!["https://".to_owned(), "upload://".to_owned()],
                 ..Settings::default()
             },
-            version: self
-                .config
-                .serves_api
-                .then_some(Supported::THIS_BUILD.newest),
             ..founder(CLUSTER, name.clone())
         }
     }
@@ -101,7 +96,6 @@ impl ChaosCluster {
                 observe_only: false,
             },
             csr_pem: request.csr_pem,
-            supports: Some(Supported::THIS_BUILD),
         };
         // Each attempt creates the token and then sends the request, because either can fail.
         let started_at = Instant::now();
@@ -223,6 +217,5 @@ pub fn founder(cluster: &str, node: NodeName) -> FormCluster {
         observe_only: false,
         settings: Settings::default(),
         token: None,
-        version: None,
     }
 }

@@ -122,7 +122,6 @@ pub fn generate(random: &mut Random) -> WorldConfig {
     }
     WorldConfig {
         data: Some(data),
-        checks_data: true,
         fault_rate: [0, 50, 100, 200][random.between(0, 3) as usize],
         faults_end_ms: random.between(30, 60) * 1_000,
         operator_intervenes: random.percent(60),

@@ -173,7 +173,7 @@ impl World {
             .memory
             .applied
             .as_ref()
-            .filter(|it| it.statements == Watch::of(plan, member.state.head.version))
+            .filter(|it| it.statements == Watch::of(plan))
             .filter(|it| it.spread == spread.unwrap_or_default());
         // Always resend for a hard fork, which depends on other nodes, and for a timed drain, which
         // depends on the time.
@@ -200,7 +200,6 @@ impl World {
                     node,
                     plan,
                     is_drain_expired,
-                    member.state.head.version,
                     member.state.nodes.values(),
                 )),
             );
@@ -535,8 +534,8 @@ impl World {
             step: machine.ledger.step(),
             remarks: Remarks {
                 problem: machine.ledger.missing_data.clone(),
-                crashes: Some(machine.ledger.crash_count()),
-                rolls_back_at_exit: Some(machine.ledger.rolls_back_at_exit()),
+                crashes: machine.ledger.crash_count(),
+                rolls_back_at_exit: machine.ledger.rolls_back_at_exit(),
                 data: member.host.data.records.status(),
                 ..Remarks::default()
             },

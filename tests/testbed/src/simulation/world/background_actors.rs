@@ -16,7 +16,6 @@ use aegis_updates_cluster::state_machine::commands::{
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName, SnapshotId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
@@ -131,10 +130,7 @@ impl World {
     /// depends on a snapshot: a lost voter would then pause it forever.
     fn propose_snapshot(&mut self) {
         let head = &self.oracle.state.head;
-        if head.version >= Cluster::THIRD
-            && head.snapshots_proposed > 0
-            && !self.config.strategy.snapshot
-        {
+        if head.snapshots_proposed > 0 && !self.config.strategy.snapshot {
             let settings = ChangeSettings {
                 snapshot_approvals: Some(head.membership.voters.len()),
                 ..ChangeSettings::default()

@@ -128,10 +128,6 @@ impl World {
                 ..Settings::default()
             },
             token: None,
-            version: self
-                .config
-                .checks_data
-                .then_some(aegis_updates_model::base::version::Supported::THIS_BUILD.newest),
         }
     }
 

@@ -366,7 +366,7 @@ impl World {
         if let Some((node, member)) = self.random.pick(&slot_holders).cloned() {
             let host_is_off = self.member(member).off_until_ms == Some(u64::MAX);
             let is_host_reachable = self.is_reachable_from_leader(&node);
-            if host_is_off && self.config.checks_data && self.now.is_multiple_of(2) {
+            if host_is_off && self.now.is_multiple_of(2) {
                 let is_reachable = is_host_reachable;
                 return self.submit("mark-down", MarkNodeDown { node, is_reachable }.into());
             }

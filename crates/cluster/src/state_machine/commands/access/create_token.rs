@@ -6,11 +6,10 @@
 //! being overwritten.
 
 use aegis_updates_model::access::principal::{Principal, Role};
-use aegis_updates_model::access::token::{Permission, REUSABLE_PREFIX, Token, TokenEvent};
+use aegis_updates_model::access::token::{Permission, Token, TokenEvent};
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::limits::{ADMIN_UNDO_WINDOW, TOKENS_MAX};
-use aegis_updates_model::base::version::Cluster;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
@@ -32,14 +31,6 @@ pub struct CreateToken {
 }
 
 impl Apply for CreateToken {
-    fn min_cluster_version(&self) -> Cluster {
-        match self.grants {
-            Permission::Role(Role::Cache) => Cluster::SECOND,
-            Permission::Join if self.id.starts_with(REUSABLE_PREFIX) => Cluster::SECOND,
-            _ => Cluster::FIRST,
-        }
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -11,7 +11,6 @@ use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::wall_clock;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotateToken {
@@ -41,7 +40,7 @@ impl Apply for RotateToken {
         check_no_takeover(state, context, token)?;
         let mut token = token.clone();
         (token.hash, token.expires_wall_ms) = (self.hash, wall_ms.saturating_add(self.ttl_ms));
-        token.rotated_wall_ms = wall_clock::issue_time_ms(state);
+        token.rotated_wall_ms = Some(state.head.clock.wall_ms);
         // Another actor who rotates the token learns the secret and could impersonate the holder,
         // so `ReplaceAdmin` must treat that actor as its creator. The holder's own rotation does
         // not change the creator. Otherwise a holder could rotate the token to hide who created it.

@@ -5,7 +5,6 @@
 
 use aegis_updates_model::base::address::redact_urls;
 use aegis_updates_model::base::quorum_math::majority;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::origins::Origins;
 use aegis_updates_model::plans::source;
 use serde::{Deserialize, Serialize};
@@ -33,17 +32,12 @@ pub struct ChangeSettings {
     /// 0 disables them.
     pub snapshot_every: Option<u64>,
     /// The number of voters that must approve a state snapshot, from a majority to all of them.
-    /// 0 restores the default, a majority. Needs cluster version 3.
+    /// 0 restores the default, a majority.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot_approvals: Option<usize>,
 }
 
 impl Apply for ChangeSettings {
-    fn min_cluster_version(&self) -> Cluster {
-        self.snapshot_approvals
-            .map_or(Cluster::FIRST, |_| Cluster::THIRD)
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -104,14 +98,10 @@ impl Apply for ChangeSettings {
         }
         let lifted = lifted_from_settings(current, &new_settings);
         cluster.settings = new_settings.clone();
-        // Viewers read the journal. Members at cluster version 1 record the URL as it is.
-        let release_source = new_settings.release_source.map(|source| {
-            if state.head.version >= Cluster::SECOND {
-                redact_urls(&source)
-            } else {
-                source
-            }
-        });
+        // Viewers read the journal.
+        let release_source = new_settings
+            .release_source
+            .map(|source| redact_urls(&source));
         context.facts.push(Fact::SettingsChanged {
             url_allow: new_settings.url_allow,
             release_source,
@@ -120,7 +110,7 @@ impl Apply for ChangeSettings {
             snapshot_every: new_settings.snapshot_every,
             snapshot_approvals: new_settings.snapshot_approvals,
         });
-        context.record_lifted(state, lifted);
+        context.record_lifted(lifted);
         Ok(Reply::Done)
     }
 }

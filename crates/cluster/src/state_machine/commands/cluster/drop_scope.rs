@@ -30,7 +30,7 @@ impl Apply for DropScope {
             return Err(Refusal::UnknownScope { scope });
         };
         context.facts.push(Fact::ScopeDropped { scope });
-        context.record_lifted(state, lifted_from_scope(&stored, None));
+        context.record_lifted(lifted_from_scope(&stored, None));
         Ok(Reply::Done)
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::base::ids::{NodeName, ScopeName};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::scopes::Scope;
 use serde::{Deserialize, Serialize};
 
@@ -24,10 +23,6 @@ pub struct EditScope {
 }
 
 impl Apply for EditScope {
-    fn min_cluster_version(&self) -> Cluster {
-        Cluster::SEVENTH
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -61,7 +56,7 @@ impl Apply for EditScope {
             approvers: scope.approvers.clone(),
             rollback: scope.rollback,
         });
-        context.record_lifted(state, lifted_from_scope(stored, Some(&scope)));
+        context.record_lifted(lifted_from_scope(stored, Some(&scope)));
         state.scopes.insert(scope);
         Ok(Reply::Done)
     }

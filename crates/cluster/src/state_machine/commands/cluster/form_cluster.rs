@@ -6,7 +6,6 @@ use aegis_updates_model::access::token::{Permission, Token};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::base::limits::{QUORUM_LOSS_GRACE, SNAPSHOT_EVERY, TOKEN_TTL, VOTERS_MAX};
-use aegis_updates_model::base::version;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -39,9 +38,6 @@ pub struct FormCluster {
     pub settings: Settings,
     /// The ID and secret hash of the first administrator's token.
     pub token: Option<(String, Digest)>,
-    /// The cluster version to start at. The default is the first.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub version: Option<version::Cluster>,
 }
 
 impl Apply for FormCluster {
@@ -69,9 +65,7 @@ impl Apply for FormCluster {
             observe_only,
             settings,
             token,
-            version,
         } = self;
-        state.head.version = version.unwrap_or_default();
         state.head.cluster = Some(Cluster {
             id: cluster.clone(),
             // The incarnation increases each time the cluster is recovered from a single member.

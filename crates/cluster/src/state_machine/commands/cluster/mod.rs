@@ -11,7 +11,6 @@ pub(crate) mod join_cluster;
 pub mod open_membership;
 pub(crate) mod open_term;
 pub(crate) mod put_scope;
-pub(crate) mod raise_version;
 pub(crate) mod record_handoff_failure;
 pub(crate) mod record_notified;
 pub(crate) mod recover_cluster;

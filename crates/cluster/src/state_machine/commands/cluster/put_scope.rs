@@ -1,6 +1,5 @@
 //! Creates or replaces a scope: a named group of nodes, with its approvers and rollback preference.
 
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::scopes::Scope;
 use serde::{Deserialize, Serialize};
 
@@ -51,11 +50,7 @@ impl Apply for PutScope {
         }
         let mut scope = self.scope.clone();
         // A removed node cannot be listed, and must need its approvers if it joins again.
-        if let Some(stored) = state
-            .scopes
-            .get(name)
-            .filter(|_| state.head.version >= Cluster::SIXTH)
-        {
+        if let Some(stored) = state.scopes.get(name) {
             scope.nodes.extend(
                 stored
                     .nodes
@@ -76,7 +71,7 @@ impl Apply for PutScope {
             approvers: approvers.clone(),
             rollback: *rollback,
         });
-        context.record_lifted(state, lifted.unwrap_or_default());
+        context.record_lifted(lifted.unwrap_or_default());
         Ok(Reply::Done)
     }
 }

@@ -46,13 +46,17 @@ impl Apply for RecordHandoffFailure {
                 plan.status == Status::InProgress
                     && plan.strategy.on_handoff_failure == OnHandoffFailure::Pause
             };
-            let text = state.stored_text();
             let plans_to_pause = state
                 .active_plans()
                 .filter(should_pause)
                 .map(|plan| plan.id);
             for id in plans_to_pause.collect::<Vec<_>>() {
-                pause_plan(state, context, id, text.handoff_failed())?;
+                pause_plan(
+                    state,
+                    context,
+                    id,
+                    "failed to transfer leadership".to_owned(),
+                )?;
             }
         }
         Ok(Reply::Done)

@@ -1,7 +1,6 @@
 //! Records how far into the journal the leader has sent notifications, so that the next leader
 //! continues from there.
 
-use aegis_updates_model::base::version::Cluster;
 use serde::{Deserialize, Serialize};
 
 use crate::state_machine::apply::Context;
@@ -20,12 +19,6 @@ pub struct RecordNotified {
 }
 
 impl Apply for RecordNotified {
-    fn min_cluster_version(&self) -> Cluster {
-        self.receiver
-            .as_ref()
-            .map_or(Cluster::FIRST, |_| Cluster::SECOND)
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Leader
     }

@@ -78,7 +78,7 @@ fn enforce_deadlines(
     // A cancellation waits for the nodes in progress, but no longer than `rollback_deadline`.
     if plan.cancelling {
         if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.rollback_deadline.0 {
-            let detail = state.stored_text().cancel_timed_out();
+            let detail = "cancelled; a host with an update in progress did not respond".to_owned();
             return transition_plan(state, context, id, |plan| {
                 plan.detail = Some(detail);
                 plan.cancelled()

@@ -2,7 +2,6 @@
 //! them. It restores nothing and resumes no plan.
 
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::base::version::Cluster;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
@@ -17,10 +16,6 @@ pub struct AcknowledgeLoss {
 }
 
 impl Apply for AcknowledgeLoss {
-    fn min_cluster_version(&self) -> Cluster {
-        Cluster::THIRD
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -45,16 +45,15 @@ impl Apply for HandleUnreachable {
         if status.skip(String::new()).is_err() {
             return Err(stale_decision(format!("{name} is {}", status.name())));
         }
-        let text = state.stored_text();
         match current_plan.strategy.on_unreachable {
             OnUnreachable::Pause => transition_plan(state, context, plan, |plan| {
                 // A pending rollback notice means that quorum was lost.
                 plan.pause(plan.rollback_notice_until_run_ms.is_some())?;
-                plan.detail = Some(text.daemon_unreachable(name));
+                plan.detail = Some(format!("the daemon on {name} was unreachable"));
                 Ok(())
             })?,
             OnUnreachable::Skip => {
-                let reason = text.host_unreachable();
+                let reason = "its host is unreachable".to_owned();
                 transition_node(state, context, plan, name, |status| status.skip(reason))?;
             }
         }

@@ -1,7 +1,6 @@
 //! Gives a replacement node the scopes and labels of its predecessor.
 
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::label::Label;
 use serde::{Deserialize, Serialize};
 
@@ -20,10 +19,6 @@ pub struct InheritNode {
 }
 
 impl Apply for InheritNode {
-    fn min_cluster_version(&self) -> Cluster {
-        Cluster::SIXTH
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -4,7 +4,6 @@
 //! follows from it.
 
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::MarkedDown;
 use serde::{Deserialize, Serialize};
 
@@ -23,10 +22,6 @@ pub struct MarkNodeDown {
 }
 
 impl Apply for MarkNodeDown {
-    fn min_cluster_version(&self) -> Cluster {
-        Cluster::SECOND
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -64,10 +59,6 @@ pub struct MarkNodeUp {
 }
 
 impl Apply for MarkNodeUp {
-    fn min_cluster_version(&self) -> Cluster {
-        Cluster::SECOND
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -11,7 +11,6 @@
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::{Cutover, Node, ReportedResult};
 pub use aegis_updates_model::fleet::observation::Observation as Observe;
 use aegis_updates_model::fleet::observation::{
@@ -31,17 +30,6 @@ use crate::state_machine::transitions::{mark_failed, progress, transition_node, 
 use crate::state_machine::{data_checks, quarantine, statements};
 
 impl Apply for Observation {
-    fn min_cluster_version(&self) -> Cluster {
-        match self.report {
-            Report::Data { .. } => Cluster::SECOND,
-            Report::Noticed(Notice::DataLost(_)) => Cluster::THIRD,
-            Report::Statements(_) => Cluster::FIFTH,
-            Report::SteppedAside => Cluster::SIXTH,
-            Report::Noticed(Notice::Exited(_)) => Cluster::SEVENTH,
-            _ => Cluster::FIRST,
-        }
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Host(&self.node)
     }
@@ -143,9 +131,7 @@ impl Apply for Observation {
 
 /// Data notes accumulate, so their most severe outlook stays. A failure replaces the outlook.
 fn record_outlook(state: &mut State, observation: &Observation, id: PlanId) -> Result<(), Refusal> {
-    if state.head.version >= Cluster::FIFTH
-        && let Some(progress) = state.plan_mut(id)?.nodes.get_mut(&observation.node)
-    {
+    if let Some(progress) = state.plan_mut(id)?.nodes.get_mut(&observation.node) {
         progress.outlook = match observation.report {
             Report::Data { .. } => progress.outlook.max(observation.outlook),
             _ => observation.outlook,
@@ -275,8 +261,10 @@ fn record_result(
         | IntentResult::GrantReturned { .. }
         | IntentResult::Undrained
         | IntentResult::Reverted => {
-            let text = state.stored_text();
-            let detail = text.unexpected_response(name, reported.outcome.name());
+            let detail = format!(
+                "{name} reported `{}`, which does not match the requested action",
+                reported.outcome.name()
+            );
             mark_failed(state, context, plan, name, Class::VersionMismatch, &detail)
         }
     }
@@ -294,7 +282,8 @@ fn confirm_update(
         clear_drift(state, context, name, plan)?;
         return transition_node(state, context, plan, name, |status| status.updated());
     }
-    let detail = state.stored_text().update_unconfirmed();
+    let detail =
+        "the database is unhealthy or is not running the target binary and version".to_owned();
     mark_failed(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
@@ -308,7 +297,7 @@ fn clear_drift(
 ) -> Result<(), Refusal> {
     let database = &state.node(name)?.database;
     let plan = state.plan(plan)?;
-    let is_settled = chooses_binary(state, plan) || accepts_drift(state, plan);
+    let is_settled = chooses_binary(plan) || accepts_drift(plan);
     if is_settled && database.installed == database.digest {
         ClearDrift { node: name.clone() }.apply(state, context)?;
     }
@@ -316,26 +305,24 @@ fn clear_drift(
 }
 
 /// Returns whether the plan determines which binary its nodes run, whereas a restart keeps any
-/// that it finds. Always false before cluster version 7.
-fn chooses_binary(state: &State, plan: &Plan) -> bool {
-    state.head.version >= Cluster::SEVENTH && matches!(plan.kind, Kind::Update | Kind::Rollback)
+/// that it finds.
+const fn chooses_binary(plan: &Plan) -> bool {
+    matches!(plan.kind, Kind::Update | Kind::Rollback)
 }
 
 /// Returns whether the plan's `allow_drift` takes the place of `node accept`.
-fn accepts_drift(state: &State, plan: &Plan) -> bool {
+const fn accepts_drift(plan: &Plan) -> bool {
     // A rollback plan only inherits the flag from its update, and a drain installs nothing.
-    state.head.version >= Cluster::FOURTH
-        && plan.strategy.allow_drift
-        && matches!(plan.kind, Kind::Update | Kind::Restart)
+    plan.strategy.allow_drift && matches!(plan.kind, Kind::Update | Kind::Restart)
 }
 
 /// Returns whether the plan's `allow_drift` covers a change that the node reports now.
 ///
 /// If a script replaces the binary and starts a plan at once, the host notices the change only after
 /// the plan has started. It reports the change before its preflight, which uses a newer probe.
-fn covers_late_drift(state: &State, plan: &Plan, name: &NodeName) -> bool {
+fn covers_late_drift(plan: &Plan, name: &NodeName) -> bool {
     let progress = plan.nodes.get(name);
-    accepts_drift(state, plan) && progress.is_some_and(|it| it.rollback_target.is_none())
+    accepts_drift(plan) && progress.is_some_and(|it| it.rollback_target.is_none())
 }
 
 /// Marks the node as rolled back if the report confirms the rollback target, and fails it
@@ -349,12 +336,13 @@ fn confirm_rollback(
     let name = &observation.node;
     let target = progress(state, plan, name)?.rollback_target.clone();
     if serves_binary(&observation.database, target) {
-        if chooses_binary(state, state.plan(plan)?) {
+        if chooses_binary(state.plan(plan)?) {
             clear_drift(state, context, name, plan)?;
         }
         return transition_node(state, context, plan, name, |status| status.rolled_back());
     }
-    let detail = state.stored_text().rollback_unconfirmed();
+    let detail =
+        "the database is unhealthy or is not running the previous binary and version".to_owned();
     mark_failed(state, context, plan, name, Class::HealthGateFailed, &detail)
 }
 
@@ -378,7 +366,6 @@ fn free_slot(
     name: &NodeName,
     used_restart_permit: bool,
 ) -> Result<(), Refusal> {
-    let text = state.stored_text();
     let node = state.node_mut(name)?;
     let Some(slot) = &node.slot else {
         return Ok(());
@@ -387,9 +374,9 @@ fn free_slot(
     // A drained database serves no clients, so it counts as down even if it is healthy.
     let (plan, is_serving) = (slot.plan, node.database.healthy && !node.database.drained);
     let reason = if is_serving {
-        text.slot_freed_healthy()
+        "the host responded and the database is healthy".to_owned()
     } else if is_untouched && !node.database.healthy {
-        text.slot_freed_untouched()
+        "the host responded and did not change the database".to_owned()
     } else {
         return Ok(());
     };
@@ -437,10 +424,10 @@ fn record_notice(
             // An automatic rollback would overwrite the change, so this replaces a pause that allows one.
             let must_pause = |plan: &&Plan| !is_paused(plan) || plan.is_paused_for_alarm;
             // The plan was validated against the running binary, and could downgrade another one.
-            let is_covered = |plan| runs_same_binary && covers_late_drift(state, plan, name);
+            let is_covered = |plan| runs_same_binary && covers_late_drift(plan, name);
             let running_plan = state.active_plan_of(name).filter(must_pause);
             if let Some(id) = running_plan.filter(|it| !is_covered(it)).map(|it| it.id) {
-                let detail = state.stored_text().changed_externally(name, detail);
+                let detail = format!("{name} was changed outside aegis-updates: {detail}");
                 transition_plan(state, context, id, |plan| {
                     if !is_paused(plan) {
                         // A pending rollback notice means that quorum was lost.

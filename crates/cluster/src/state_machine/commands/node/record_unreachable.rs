@@ -6,7 +6,6 @@
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
@@ -29,13 +28,6 @@ pub struct RecordUnreachable {
 }
 
 impl Apply for RecordUnreachable {
-    fn min_cluster_version(&self) -> Cluster {
-        match self.unreachable_for_ms {
-            Some(_) => Cluster::SEVENTH,
-            None => Cluster::FIRST,
-        }
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Leader
     }

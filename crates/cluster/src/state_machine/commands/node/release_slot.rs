@@ -5,7 +5,6 @@
 //! must then confirm that the host is powered off.
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::plans::progress::{Progress, Status};
 use serde::{Deserialize, Serialize};
@@ -56,7 +55,6 @@ pub(super) fn release(
     context: &mut Context<'_>,
     name: &NodeName,
 ) -> Result<(), Refusal> {
-    let version = state.head.version;
     let node = state.node_mut(name)?;
     let Some(slot) = node.slot.take() else {
         return Ok(());
@@ -68,7 +66,7 @@ pub(super) fn release(
     // The slot is left from an earlier plan. Staging needs none, and nothing would request it again.
     let goal = node.intent.as_ref().map(|intent| &intent.goal);
     let is_staging = matches!(goal, Some(Goal::Stage { .. })) && node.result.is_none();
-    if is_staging && version >= Cluster::THIRD {
+    if is_staging {
         return Ok(());
     }
     // The commit point is the restart permit. Before it, the binary is unchanged.

@@ -7,7 +7,6 @@
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::approval::{Approval, maintenance_statement, statement};
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::releases::certificate::verify_signature;
@@ -79,10 +78,9 @@ impl Apply for ApprovePlan {
         let cluster = state.head.cluster.as_ref();
         let cluster = cluster.map_or("", |cluster| cluster.id.as_str());
         let (release, data) = (plan.release.as_ref(), plan.data.as_ref());
-        let statement = release
-            .map(|plan_release| statement(cluster, plan.id, plan.revision, plan_release, data));
-        let statement = match statement {
-            None if state.head.version >= Cluster::SECOND => maintenance_statement(
+        let statement = match release {
+            Some(release) => statement(cluster, plan.id, plan.revision, release, data),
+            None => maintenance_statement(
                 cluster,
                 plan.id,
                 plan.revision,
@@ -90,7 +88,6 @@ impl Apply for ApprovePlan {
                 &plan.strategy.hooks,
                 data,
             ),
-            statement => statement.unwrap_or_default(),
         };
         if !verify_signature(
             key.as_bytes(),

@@ -5,12 +5,9 @@
 //! that have expired.
 
 use aegis_updates_model::base::limits::PENDING_PLANS_MAX;
-use aegis_updates_model::base::version::Cluster;
-use aegis_updates_model::plans::balancer_waits;
 use aegis_updates_model::plans::plan::{Plan, Status};
 pub use aegis_updates_model::plans::spec::Spec as CreatePlan;
 use aegis_updates_model::plans::spec::{DrainExpiry, Spec};
-use aegis_updates_model::plans::window::Window;
 
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
@@ -22,15 +19,6 @@ use crate::state_machine::state::{Reply, State};
 use crate::state_machine::validation::check_request;
 
 impl Apply for Spec {
-    fn min_cluster_version(&self) -> Cluster {
-        let window = self.strategy.window.as_ref();
-        let for_window = window.map_or(Cluster::FIRST, Window::min_cluster_version);
-        self.data
-            .min_cluster_version()
-            .max(for_window)
-            .max(balancer_waits::min_cluster_version(&self.kept_waits))
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -50,7 +38,7 @@ impl Apply for Spec {
         } = self;
         let strategy = strategy.clone().normalized();
         let kind = self.kind();
-        if approvals::applies_to(state, kind, &strategy) || data.restore_copy.is_some() {
+        if approvals::applies_to(kind, &strategy) || data.restore_copy.is_some() {
             approvals::check_creator(state, context.actor, nodes.as_ref())?;
         }
         check_request(state, release.as_ref(), nodes.as_ref(), &strategy)?;

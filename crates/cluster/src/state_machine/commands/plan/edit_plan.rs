@@ -9,10 +9,9 @@ use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::limits::EDITS_KEPT;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::node::Node;
-use aegis_updates_model::plans::balancer_waits::{self, BalancerWait};
+use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::edit::Edit;
 use aegis_updates_model::plans::origins::archive_digest;
@@ -52,10 +51,6 @@ pub struct Source {
 }
 
 impl Apply for EditPlan {
-    fn min_cluster_version(&self) -> Cluster {
-        balancer_waits::min_cluster_version(&self.kept_waits)
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -9,7 +9,6 @@ use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::wall_clock;
 
 /// Each actor has one hold. Repeating the command replaces it, and the TTL counts from then.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +31,7 @@ impl Apply for HoldRolls {
         let until_wall_ms = state.head.clock.wall_ms.saturating_add(self.ttl_ms);
         let hold = Hold {
             reason: reason.clone(),
-            since_wall_ms: wall_clock::issue_time_ms(state),
+            since_wall_ms: Some(state.head.clock.wall_ms),
             until_wall_ms,
         };
         state.head.holds.insert(holder, hold);

@@ -39,7 +39,7 @@ impl Apply for PausePlan {
         let actor = state.name_of(context.actor);
         let detail = match context.reason {
             Some(reason) => format!("{reason} ({})", actor_name(&actor)),
-            None => state.stored_text().paused_by(actor_name(&actor)),
+            None => format!("{} paused the plan", actor_name(&actor)),
         };
         transition_plan(state, context, id, |plan| {
             if !is_paused {

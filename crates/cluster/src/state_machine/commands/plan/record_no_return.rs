@@ -2,7 +2,6 @@
 //! the plan is treated like an irreversible one that is past its point of no return.
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::plan::Plan;
 use serde::{Deserialize, Serialize};
 
@@ -30,10 +29,6 @@ impl RecordNoReturn {
 }
 
 impl Apply for RecordNoReturn {
-    fn min_cluster_version(&self) -> Cluster {
-        Cluster::THIRD
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Leader
     }

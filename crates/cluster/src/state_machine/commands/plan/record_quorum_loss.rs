@@ -38,9 +38,7 @@ impl Apply for RecordQuorumLoss {
             )));
         }
         let names: Vec<&str> = down_nodes.iter().map(NodeName::as_str).collect();
-        let cause = state
-            .stored_text()
-            .databases_unavailable(format_names(&names));
+        let cause = format!("databases unavailable: {}", format_names(&names));
         handle_quorum_loss(state, context, plan, cause)?;
         Ok(Reply::Done)
     }

@@ -7,7 +7,6 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::Status;
@@ -51,8 +50,7 @@ impl Apply for RestoreBackups {
             ));
         }
         // A restore discards data, so it waits for approval like an update.
-        let needs_approval =
-            state.head.version >= Cluster::SECOND && approvals::are_required(state);
+        let needs_approval = approvals::are_required(state);
         if needs_approval {
             let nodes = backups.keys().cloned().collect();
             approvals::check_creator(state, context.actor, Some(&nodes))?;

@@ -9,7 +9,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::plan::{Direction, Plan, RollbackCause, Scope, Status};
 use aegis_updates_model::plans::progress;
@@ -41,10 +40,6 @@ pub struct RollBackPlan {
 }
 
 impl Apply for RollBackPlan {
-    fn min_cluster_version(&self) -> Cluster {
-        self.data.min_cluster_version()
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -160,10 +155,7 @@ pub(crate) fn start_rollback_plan(
     let mut targets = targets(state, ended_plan);
     targets.retain(|name, _| node_subset.is_none_or(|node_subset| node_subset.contains(name)));
     let (id, names) = add_rollback_plan(state, context, ended_plan, targets)?;
-    // Data policies exist only from cluster version 2.
-    if state.head.version >= Cluster::SECOND {
-        state.plan_mut(id)?.data = Some(data.clone());
-    }
+    state.plan_mut(id)?.data = Some(data.clone());
     start(state, context, id, &names)?;
     Ok(Reply::Plan { id, revision: 1 })
 }
@@ -266,8 +258,7 @@ pub fn unfinished_targets(state: &State, update: &Plan) -> BTreeMap<NodeName, Bi
 /// Returns the node's rollback target if a rollback of `update` installed it, but failed to return
 /// the node to service.
 ///
-/// Such a node no longer runs the release, so without this rule no rollback could retry it. Members
-/// below cluster version 3 do not select it.
+/// Such a node no longer runs the release, so without this rule no rollback could retry it.
 pub(crate) fn failed_rollback_target<'a>(
     state: &State,
     update: &'a Plan,
@@ -276,10 +267,7 @@ pub(crate) fn failed_rollback_target<'a>(
     let node = state.nodes.get(name)?;
     let is_out_of_service =
         node.slot.is_some() && (node.database.drained || !node.database.healthy);
-    if state.head.version < Cluster::THIRD
-        || !is_out_of_service
-        || state.active_plan_of(name).is_some()
-    {
+    if !is_out_of_service || state.active_plan_of(name).is_some() {
         return None;
     }
     let target = update.nodes.get(name)?.rollback_target.as_ref()?;

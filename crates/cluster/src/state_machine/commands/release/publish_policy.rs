@@ -1,6 +1,5 @@
 //! Publishes the discovery or the sharing policy. `ScheduleRolls` publishes the activation policy.
 
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::releases::distribution::{DiscoveryPolicy, SharingPolicy};
 use serde::{Deserialize, Serialize};
 
@@ -17,10 +16,6 @@ pub enum PublishPolicy {
 }
 
 impl Apply for PublishPolicy {
-    fn min_cluster_version(&self) -> Cluster {
-        Cluster::THIRD
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -2,7 +2,6 @@
 //! alone.
 
 use aegis_updates_model::base::limits::UPLOADS_MAX;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::spec::{Release, UploadedRelease};
 use serde::{Deserialize, Serialize};
 
@@ -25,12 +24,7 @@ impl Apply for RecordUpload {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { release } = self;
-        // Before cluster version 2, an upload replaces every build of its version.
-        let keeps_other_builds = state.head.version >= Cluster::SECOND;
-        let is_replaced = |other: &Release| {
-            other.version == release.version
-                || (!keeps_other_builds && other.has_version(&release.version))
-        };
+        let is_replaced = |other: &Release| other.version == release.version;
         let uploads = &mut state.uploads;
         // Uploads are keyed by a sequence number.
         let number = uploads.keys().next_back().map_or(0, |newest| newest + 1);

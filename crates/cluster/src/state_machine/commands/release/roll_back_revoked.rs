@@ -22,9 +22,9 @@ use crate::state_machine::commands::plan::roll_back_plan::{
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::plan_start::check_no_active_plan;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::rollback_preference;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::stale_decision;
+use crate::state_machine::{quarantine, rollback_preference};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollBackRevoked {
@@ -55,7 +55,7 @@ impl Apply for RollBackRevoked {
             start_rollback_plan(state, context, &plan, Some(&nodes), &DataPolicy::recovery())?;
         let why = plan.release.as_ref().and_then(|release| {
             let entry = state.quarantine.get(&release.sha256)?;
-            Some(state.stored_text().quarantine(entry))
+            Some(quarantine::stored_reason(entry))
         });
         if let Reply::Plan { id, .. } = reply {
             state.plan_mut(id)?.detail = why;

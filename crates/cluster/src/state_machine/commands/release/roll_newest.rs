@@ -5,7 +5,6 @@
 //! which release is due, and why one is not.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::spec::{Kind, Release};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::version;
@@ -35,12 +34,8 @@ impl Apply for RollNewest {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        // Below cluster version 7, an older leader may propose a roll across a breaking change.
-        let is_ignored = |reason: &Reason| {
-            state.head.version < Cluster::SEVENTH && reason.code() == "breaking_change"
-        };
         let due = blockers(state)
-            .filter(|(release, it)| release.sha256 == self.sha256 && it.iter().all(is_ignored))
+            .filter(|(release, it)| release.sha256 == self.sha256 && it.is_empty())
             .map(|(release, _)| release.clone());
         let release = due.ok_or_else(|| stale_decision("no release is due".to_owned()))?;
         // There is at most one repository, so its key is `()`.
@@ -74,7 +69,7 @@ pub(crate) fn newest_installable(state: &State) -> Option<&Release> {
 /// Returns the offers that every node can upgrade to directly, from the newest down to the first
 /// that hides the older ones.
 ///
-/// From cluster version 7, a release whose earliest start lies ahead hides nothing, so that it does
+/// A release whose earliest start lies ahead hides nothing, so that it does
 /// not delay a fix. The search never passes one that was tried, even if that is no longer on offer:
 /// an operator decides what follows an attempt.
 fn candidates<'a>(state: &State, repository: &'a Repository) -> Vec<&'a Release> {
@@ -86,9 +81,7 @@ fn candidates<'a>(state: &State, repository: &'a Repository) -> Vec<&'a Release>
             break;
         }
         candidates.push(release);
-        let is_skipped = state.head.version >= Cluster::SEVENTH
-            && wait_ms(state, repository, release) > 0
-            && !was_tried(state, release);
+        let is_skipped = wait_ms(state, repository, release) > 0 && !was_tried(state, release);
         if !is_skipped {
             break;
         }

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::base::version::Cluster;
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::window::Window;
 use serde::{Deserialize, Serialize};
@@ -27,12 +26,6 @@ pub struct ScheduleRolls {
 }
 
 impl Apply for ScheduleRolls {
-    fn min_cluster_version(&self) -> Cluster {
-        self.window
-            .as_ref()
-            .map_or(Cluster::FIRST, Window::min_cluster_version)
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }
@@ -69,7 +62,7 @@ impl Apply for ScheduleRolls {
             state.head.is_policy_unconfirmed = false;
             lifted.push(Restriction::RestoredPolicyWait);
         }
-        context.record_lifted(state, lifted);
+        context.record_lifted(lifted);
         Ok(Reply::Done)
     }
 }

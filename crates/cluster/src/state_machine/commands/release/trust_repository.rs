@@ -78,7 +78,7 @@ impl Apply for TrustRepository {
         context
             .facts
             .extend(change_facts(&Metadata::default(), &repository.metadata));
-        context.record_lifted(state, lifted);
+        context.record_lifted(lifted);
         quarantine::revoke(state, context, &repository.metadata.revoked);
         Ok(Reply::Done)
     }

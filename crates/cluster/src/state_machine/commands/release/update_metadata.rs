@@ -49,7 +49,7 @@ impl Apply for UpdateMetadata {
             versions: metadata.versions,
         });
         context.facts.extend(new_facts);
-        context.record_lifted(state, lifted);
+        context.record_lifted(lifted);
         quarantine::revoke(state, context, &metadata.revoked);
         Ok(Reply::Done)
     }

@@ -34,7 +34,7 @@ impl Apply for AbortSnapshot {
             return Ok(Reply::Unchanged);
         }
         let by = state.name_of(context.actor);
-        let why = state.stored_text().snapshot_aborted_by(by);
+        let why = format!("requested by {by}");
         snapshots::end(state, context, &snapshot, Status::Aborted { why });
         Ok(Reply::Done)
     }

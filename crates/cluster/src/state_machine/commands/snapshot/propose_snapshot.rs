@@ -11,7 +11,6 @@ use aegis_updates_model::base::ids::{NodeName, SnapshotId};
 use aegis_updates_model::base::limits::{
     DATABASE_BACKUP_MAX, SNAPSHOT_WAIT_MAX, SNAPSHOTS_WAITING_MAX,
 };
-use aegis_updates_model::base::version::Cluster;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
@@ -40,14 +39,6 @@ pub struct ProposeSnapshot {
 }
 
 impl Apply for ProposeSnapshot {
-    fn min_cluster_version(&self) -> Cluster {
-        if self.limits.is_some() || !self.unreachable.is_empty() {
-            Cluster::THIRD
-        } else {
-            Cluster::FIRST
-        }
-    }
-
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

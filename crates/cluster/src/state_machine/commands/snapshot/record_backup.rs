@@ -59,7 +59,7 @@ impl Apply for RecordBackup {
                 });
             }
             Err(why) => {
-                let why = state.stored_text().backup_failed(&node, why);
+                let why = format!("the database backup on {node} failed: {why}");
                 snapshots::end(state, context, &row, Status::Aborted { why });
             }
         }

@@ -51,7 +51,7 @@ impl Apply for RestoreState {
             cluster: self.cluster.clone(),
             epoch: self.epoch,
         });
-        context.record_lifted(state, lifted);
+        context.record_lifted(lifted);
         Ok(Reply::Done)
     }
 }

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::future::ready;
 use std::time::Duration;
 
-use aegis_updates_api::member::HostView;
+use aegis_updates_api::member::{HostView, OtherVersion};
 use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
-use aegis_updates_model::base::version;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_raft::network::VersionMismatch;
 use anyhow::Context as _;
 use futures_util::future::{BoxFuture, join_all};
 
@@ -33,7 +33,22 @@ impl MemberService {
         }
         let consensus = self.replica.consensus();
         let state = self.replica.state();
-        LeaderResponse::Known(self.replica.evidence().hosts(&state, &consensus))
+        let mut hosts = self.replica.evidence().hosts(&state, &consensus);
+        self.add_other_versions(&mut hosts);
+        LeaderResponse::Known(hosts)
+    }
+
+    /// Marks the hosts whose daemons responded to this member with another cluster version.
+    fn add_other_versions(&self, hosts: &mut BTreeMap<NodeName, HostView>) {
+        for node in self.replica.state().nodes.values() {
+            let mismatch = self.replica.member().version_mismatch(node.member.0);
+            if let Some(host) = hosts.get_mut(&node.name) {
+                host.other_version = mismatch.map(|mismatch| match mismatch {
+                    VersionMismatch::Older => OtherVersion::Older,
+                    VersionMismatch::Newer => OtherVersion::Newer,
+                });
+            }
+        }
     }
 
     /// Returns the local host's status. Other members request it when there is no leader.
@@ -44,7 +59,6 @@ impl MemberService {
             reachable: true,
             age_ms: newest.map(|(at, _)| millis(at.elapsed())),
             sample: newest.map(|(_, sample)| sample.clone()),
-            supports: Some(version::Supported::THIS_BUILD),
             ..HostView::default()
         }
     }
@@ -91,7 +105,9 @@ impl MemberService {
                 (name, response.await.unwrap_or_default())
             }
         });
-        join_all(pending).await.into_iter().collect()
+        let mut hosts = join_all(pending).await.into_iter().collect();
+        self.add_other_versions(&mut hosts);
+        hosts
     }
 }
 

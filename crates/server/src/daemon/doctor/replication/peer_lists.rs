@@ -54,9 +54,7 @@ pub(super) enum Problem {
         address: String,
         senders: Vec<String>,
     },
-    #[error(
-        "the --peers of {0} could not be checked, because its database or daemon is down, or its daemon is an older version"
-    )]
+    #[error("the --peers of {0} could not be checked, because its database or daemon is down")]
     Unreported(String),
     #[error("the --peers of {0} could not be checked, because this host cannot resolve {1}")]
     Unresolved(String, String),

@@ -1,5 +1,5 @@
-//! The five endpoints that are compatible with the updater built into the Aegis database. Their
-//! responses keep its fields: `success`, `plan` or `plans`, and `error`.
+//! The five main routes, which are enough to run an update: version, plan, execute, status and
+//! history. Their responses have the fields of the updater that is built into the Aegis database.
 //!
 //! Other plan routes also use the helpers here to create a plan and to read it back after a write.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{NodeVersion, Versions};
 use aegis_updates_api::plan::Plan;
-use aegis_updates_api::plans::{CreatePlan, Execute, PlanRef, PlanWriteResponse};
+use aegis_updates_api::plans::{CreatePlan, Execute, PlanIdOnly, PlanRef, PlanWriteResponse};
 use aegis_updates_cluster::state_machine::commands::{ExecutePlan, UpdateMetadata};
 use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::base::ids::PlanId;
@@ -116,7 +116,7 @@ pub(crate) async fn read_back_plan(call: &Call, id: PlanId) -> PlanWriteResponse
             &state_read.state,
         ))))
     });
-    let plan = full_plan.unwrap_or(PlanRef::Named { id });
+    let plan = full_plan.unwrap_or(PlanRef::Named(PlanIdOnly { id }));
     PlanWriteResponse { plan }
 }
 

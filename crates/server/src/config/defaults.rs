@@ -1,14 +1,13 @@
-//! Fills in defaults for configuration files that an earlier release accepted and the current checks would reject.
-//!
-//! A file that passes the checks is never changed, and an explicit value is never replaced.
+//! Fills in the defaults that depend on other keys. An explicit value is never replaced.
 
+use aegis_updates_model::base::address::split_port;
 use aegis_updates_model::base::duration::Millis;
 use url::Url;
 
 use super::check::{self, host_is_local};
 use super::{Config, Profile};
 
-pub fn fill_defaults(mut config: Config) -> Config {
+pub(super) fn fill_defaults(mut config: Config) -> Config {
     if config.database.address_advertised.is_none() {
         config.database.address_advertised = inferred_database_address(&config);
     }
@@ -20,9 +19,7 @@ pub fn fill_defaults(mut config: Config) -> Config {
         tls.certificate = config.node.data_dir.join("tls/member.pem");
         tls.key = config.node.data_dir.join("tls/member.key");
     }
-    with_earlier_lan_timing(&config)
-        .or_else(|| with_shorter_wan_election(&config))
-        .unwrap_or(config)
+    with_shorter_wan_election(&config).unwrap_or(config)
 }
 
 /// If `database.address` is a loopback address and the member address is not, returns the database
@@ -35,24 +32,11 @@ pub fn inferred_database_address(config: &Config) -> Option<String> {
     if !host_is_local(&config.database.address) || host_is_local(&members) {
         return None;
     }
-    let (host, _) = members.rsplit_once(':')?;
+    let (host, _) = split_port(&members);
     let address = Url::parse(&config.database.address).ok()?;
     let (scheme, port) = (address.scheme(), address.port_or_known_default()?);
     let path = address.path().trim_end_matches('/');
     Some(format!("{scheme}://{host}:{port}{path}"))
-}
-
-/// Earlier releases had faster defaults for the `lan` Raft profile. Returns the configuration with
-/// those defaults if its explicit timing values are valid only with them.
-fn with_earlier_lan_timing(config: &Config) -> Option<Config> {
-    if config.raft.profile != Profile::Lan || has_valid_timing(config) {
-        return None;
-    }
-    let mut earlier = config.clone();
-    earlier.raft.heartbeat.get_or_insert(Millis(50));
-    earlier.raft.election_min.get_or_insert(Millis(150));
-    earlier.raft.election_max.get_or_insert(Millis(300));
-    has_valid_timing(&earlier).then_some(earlier)
 }
 
 /// The `wan` profile's longest election does not fit the default quorum loss grace period, which a
@@ -66,7 +50,7 @@ fn with_shorter_wan_election(config: &Config) -> Option<Config> {
     has_valid_timing(&shorter).then_some(shorter)
 }
 
-fn has_valid_timing(config: &Config) -> bool {
+pub(super) fn has_valid_timing(config: &Config) -> bool {
     let mut problems = Vec::new();
     check::check_timing(config, &mut problems);
     problems.is_empty()

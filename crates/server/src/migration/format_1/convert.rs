@@ -6,11 +6,10 @@
 //! are stored names, which can differ from the Rust names.
 
 use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::migration::stored_version;
 use aegis_updates_cluster::state_machine::persistence;
 use aegis_updates_cluster::state_machine::state::State;
-use aegis_updates_cluster::state_machine::submission::Submission;
 use aegis_updates_cluster::state_machine::table::{Stored, decode};
-use aegis_updates_model::base::msgpack;
 use aegis_updates_model::base::version::Cluster;
 use aegis_updates_node::host_machine::Ledger;
 use anyhow::{Context as _, bail};
@@ -42,26 +41,19 @@ const FACT_RENAMES: &Renames = &[
 ];
 const RESULT_RENAMES: &Renames = &[("GivenBack", "Returned"), ("StoodDown", "Reverted")];
 
-/// Converts the state rows, or returns `None` if they are already converted.
-///
-/// The result is at cluster version 2 immediately, without the usual separate step that raises the
-/// version. That step exists to allow a downgrade, but no older build can read the migrated data.
-pub(crate) fn state(rows: Vec<Stored>) -> anyhow::Result<Option<Vec<Stored>>> {
+/// Decodes the state rows.
+pub(super) fn state(rows: Vec<Stored>) -> anyhow::Result<State> {
+    // An earlier release has converted the rows, and was interrupted before it finished the files.
+    if stored_version(&rows)? > Some(Cluster(1)) {
+        return Ok(persistence::restore(rows.into_iter())?);
+    }
     let mut state = State::default();
     for (key, bytes) in rows {
         let key = String::from_utf8_lossy(&key);
-        let row: Value = decode(&key, &bytes).map_err(anyhow::Error::msg)?;
+        let row: Value = decode(&key, &bytes)?;
         add_row(&mut state, &key, row).with_context(|| format!("row {key}"))?;
-        // The `head` row (cluster metadata) holds the version, and in format 1 it sorts first. A
-        // converted store is therefore detected before any other row is parsed.
-        if state.head.version > Cluster::FIRST {
-            return Ok(None);
-        }
     }
-    state.head.version = Cluster::SECOND;
-    state.head.migrated_at = Some(state.head.applied);
-    let rows = persistence::all_rows(&state).map_err(anyhow::Error::msg)?;
-    Ok(Some(rows))
+    Ok(state)
 }
 
 /// Converts one row and adds it to `state`. The first segment of `key` names its table.
@@ -104,19 +96,15 @@ fn add_row(state: &mut State, key: &str, mut row: Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Parses the body of a format 1 log entry.
-pub(crate) fn parse_submission(body: &[u8]) -> Option<Submission> {
-    let mut entry: Value = msgpack::decode(body).ok()?;
-    edit(&mut entry, "/command", |command| {
-        rename_variant(command, COMMAND_RENAMES);
-        edit(command, "/CreatePlan/strategy/deadlines", deadlines);
-        edit(command, "/Observe", observation);
-        edit(command, "/AcceptPermit", |request| {
-            rename_field(request, "begin", "permit");
-            edit(request, "/permit", permit);
-        });
+/// Gives the command of a format 1 log entry its current names.
+pub(crate) fn rename_command(command: &mut Value) {
+    rename_variant(command, COMMAND_RENAMES);
+    edit(command, "/CreatePlan/strategy/deadlines", deadlines);
+    edit(command, "/Observe", observation);
+    edit(command, "/AcceptPermit", |request| {
+        rename_field(request, "begin", "permit");
+        edit(request, "/permit", permit);
     });
-    parse(entry).ok()
 }
 
 /// Parses the fact of a format 1 journal record.
