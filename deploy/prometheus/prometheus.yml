@@ -1,10 +1,12 @@
-# Each daemon serves metrics on its probe listener. Unless that listener is bound to loopback, it requires a token:
-# `aegis-updates token create --id prometheus --role viewer`
+# Scrapes each daemon's API listener over TLS. docs/guides/monitoring.md has the steps.
 scrape_configs:
   - job_name: aegis-updates
     scrape_interval: 15s
+    scheme: https
+    tls_config:
+      ca_file: /etc/prometheus/aegis-updates-ca.pem
     authorization:
       credentials_file: /etc/prometheus/aegis-updates.token
     static_configs:
-      - targets: ["192.0.2.1:7462", "192.0.2.2:7462", "192.0.2.3:7462"]
+      - targets: ["192.0.2.1:7460", "192.0.2.2:7460", "192.0.2.3:7460"]
 rule_files: [alerts.yml]

@@ -83,9 +83,9 @@ async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
     bash.current_dir(directory).output().await.unwrap()
 }
 
-/// Returns the line of the maintenance guide that starts with this text.
+/// Returns the line of the backup guide that starts with this text.
 fn documented_command(prefix: &str) -> &'static str {
-    let mut lines = include_str!("../../docs/guides/host-maintenance.md").lines();
+    let mut lines = include_str!("../../docs/guides/backups.md").lines();
     lines.find(|line| line.starts_with(prefix)).unwrap()
 }
 

@@ -18,7 +18,7 @@ pub enum Class {
     DrainFailed,
     FlushFailed,
     ApplyFailed,
-    /// The database's process could not be stopped or started.
+    /// The new binary could not be started, or the `after_start` hook failed.
     LauncherActivationFailed,
     /// The database did not become or stay healthy on the new binary.
     HealthGateFailed,

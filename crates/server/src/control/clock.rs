@@ -21,6 +21,9 @@ pub(crate) fn idle_ms(last_append: &AppendTime, now: &ClockReading) -> u64 {
 
 /// Returns the longest interval without evidence of a quorum. `quorum_times` are the times at which
 /// there was such evidence, and the last interval ends at `now`. Returns `None` if there are none.
+///
+/// An election is such evidence, even if its winner fails before it commits `OpenTerm`. This keeps
+/// two short outages from being added together.
 pub(crate) fn longest_outage_ms(quorum_times: &[AppendTime], now: &ClockReading) -> Option<u64> {
     let clock_reading = |quorum_time: &AppendTime| ClockReading {
         boot_id: quorum_time.boot_id.clone(),

@@ -71,7 +71,7 @@ fn host_setups_set_up_includes_only_the_chosen_nodes() {
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn host_setups_manual_stops_a_supervised_database() {
-    let guide = include_str!("../../../../docs/guides/host-maintenance.md");
+    let guide = include_str!("../../../../docs/guides/reboot.md");
     let section = guide.split_once("## Stop a database").unwrap().1;
     let steps = section
         .split("```")

@@ -118,7 +118,7 @@ impl Script {
         pick(random, &steps)
     }
 
-    /// Whether the daemon must poll before it knows of these writes. `docs/reference/limits.md`
+    /// Whether the daemon must poll before it knows of these writes. `docs/reference/data-rules.md`
     /// states that limit only for a node without a data directory.
     pub fn needs_poll(&self, writes: &[Write]) -> bool {
         let is_polled = |port| writes.iter().any(|write| write.reaches(port));

@@ -140,6 +140,7 @@ impl Rules {
     }
 
     /// Exempts the processes of a control group from the rules, by giving their packets the mark.
+    /// nftables matches only a control group that already exists, so a start command cannot be exempted.
     pub(crate) async fn admit(&mut self, group: &str) -> Result<()> {
         ensure!(!group.contains(['"', '\n']), "invalid control group");
         // `nft` resolves the path under /sys/fs/cgroup, where a hybrid system has version 1.

@@ -46,7 +46,7 @@ pub(super) enum Problem {
     #[error(
         "{receiver} receives no SQL writes from {}, whose --peers does not list it. Add {address} to that \
          argument, in {ARGUMENT_LOCATIONS}. Then run `aegis-updates restart --nodes {} --allow-drift`. Aegis does \
-         not send earlier writes, so also copy the tables: see \"Add a node\" in docs/guides/host-maintenance.md",
+         not send earlier writes, so also copy the tables: see docs/guides/add-a-host.md",
         .senders.join(", "), .senders.join(",")
     )]
     Unlisted {

@@ -121,7 +121,7 @@ impl Aegis {
     }
 
     /// Finds out whether the table is the reason why a query has failed. The route for queries hides
-    /// the reason, and that of the query builder does not.
+    /// the reason, and that of the query builder does not. This request appears in Aegis's audit log.
     async fn diagnose(&self, database: &str, table: &str) -> Result<Option<Rows>, DataError> {
         let query =
             json!({ "query": format!("SELECT 1 FROM {table} LIMIT 1"), "database": database });
