@@ -183,6 +183,11 @@ fn fail_if_overdue(
     progress: &Progress,
 ) -> Option<Command> {
     let sample = host.fresh_sample()?;
+    // The host has just returned, and its reports may still be on their way. Recording its return
+    // restarts the step's time.
+    if progress.unreachable_since_run_ms.is_some() {
+        return None;
+    }
     // The host's configured checks can keep a healthy node soaking for a long time. If the soak
     // never finishes, `progress_deadline` pauses the plan.
     let is_soaking = sample.healthy && sample.step == Some(Step::Soaking);

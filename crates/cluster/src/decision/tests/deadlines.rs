@@ -192,6 +192,22 @@ fn deadline_ignores_finished_unreachable_and_paused_nodes() {
     assert_eq!(failed_node(&paused), None);
 }
 
+#[test]
+fn time_without_contact_does_not_count_against_a_deadline() {
+    let allowed_ms = 3_000_000 + RECONNECT_GRACE.0;
+    let mut fixture = with_status(Status::Updating {
+        step: Some(Step::Verifying),
+    });
+    set_elapsed(&mut fixture, allowed_ms + 1);
+    fixture.progress(2).unreachable_since_run_ms = Some(1);
+    let returned = fixture.decide().proposal.unwrap();
+    assert!(matches!(returned, Command::RecordUnreachable(_)));
+    fixture.commit(returned);
+    assert_eq!(failed_node(&fixture), None);
+    fixture.state.head.clock.run_ms += allowed_ms + 1;
+    assert!(failed_node(&fixture).is_some());
+}
+
 /// Returns a restart permit for `n2`. Without one, a pause would abandon the node's update instead
 /// of letting it finish.
 fn restart_permit(fixture: &Fixture) -> Permit {

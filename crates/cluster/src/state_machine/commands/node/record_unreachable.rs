@@ -6,6 +6,7 @@
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::plans::progress::Status;
 use serde::{Deserialize, Serialize};
 
 use crate::journal::fact::Fact;
@@ -56,7 +57,18 @@ impl Apply for RecordUnreachable {
         if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&self.node) {
             let start_ms = run_ms.saturating_sub(self.unreachable_for_ms.unwrap_or(0));
             progress.unreachable_since_run_ms = (!self.is_reachable).then_some(start_ms);
+            // The host could not report its steps, so the outage does not count against a deadline.
+            if self.is_reachable && has_deadline(&progress.status) {
+                progress.since_run_ms = run_ms;
+            }
         }
         Ok(Reply::Done)
     }
+}
+
+const fn has_deadline(status: &Status) -> bool {
+    matches!(
+        status,
+        Status::Pending | Status::Staging | Status::Updating { .. } | Status::RollingBack { .. }
+    )
 }
