@@ -3,10 +3,10 @@
 use std::io;
 use std::path::Path;
 
-use super::columns::{self, AFTER_ALL, JOURNAL, LOG, STATE, index_key, key};
-use super::database::Database;
+use super::columns::{AFTER_ALL, JOURNAL, LOG, STATE, index_key, key};
 use super::identity::{Identity, OpenError, Presence};
-use super::open::{DATABASE, Store, read_format_file, unreadable, write_format_file};
+use super::inspect::check_layout;
+use super::open::{Store, read_format_file, unreadable, write_format_file};
 use super::state::AppliedRow;
 use crate::CLUSTER_VERSION;
 use crate::fatal::Fatal;
@@ -37,32 +37,26 @@ pub fn migrate(
     if read_format_file(dir)?.is_none_or(|format| format == CLUSTER_VERSION) {
         return Ok(());
     }
+    // Opening the database would hide a missing write-ahead log.
+    check_layout(dir).map_err(|file| unreadable(dir, file.reason))?;
     // Every failure is also returned as an error, so the fatal hook has nothing to do.
     let fatal = Fatal::new(|_| {});
-    forget_append_times(dir, fatal.clone()).map_err(|error| unreadable(dir, error))?;
     let store = Store::open(dir, identity, Presence::MustExist, fatal)?;
-    if store.last_term_and_index().is_some() {
-        replace(&store.disk.database, convert).map_err(|error| unreadable(dir, error))?;
-    }
+    replace(&store, convert).map_err(|error| unreadable(dir, error))?;
     write_format_file(dir).map_err(|error| unreadable(dir, error))
 }
 
-/// Deletes the times of the newest appends. A new leader would take the time for which this member
-/// waited for the other hosts' upgrade for an outage, and roll an open plan back.
-fn forget_append_times(dir: &Path, fatal: Fatal) -> io::Result<()> {
-    // `false`: do not create a missing database.
-    let db = columns::open(&dir.join(DATABASE), false).map_err(io::Error::other)?;
-    let database = Database::new(db, fatal);
-    let mut batch = WriteBatch::default();
-    database.delete_meta(&mut batch, key::APPENDED)?;
-    database.write(batch)?;
-    database.sync()
-}
-
 fn replace(
-    database: &Database,
+    store: &Store,
     convert: impl FnOnce(StateRows) -> io::Result<Option<Converted>>,
 ) -> io::Result<()> {
+    let database = &store.disk.database;
+    let applied = database.meta::<AppliedRow>(key::APPLIED)?;
+    let last_applied = applied.and_then(|applied| applied.meta.last_log_id);
+    // This member has received nothing yet.
+    if last_applied.is_none() && store.last_term_and_index().is_none() {
+        return Ok(());
+    }
     let rows = database.all_rows(STATE)?;
     let rows = rows.map(|row| row.map(|(key, value)| (key.into_vec(), value.into_vec())));
     let Some(converted) = convert(rows.collect::<io::Result<_>>()?)? else {
@@ -76,8 +70,7 @@ fn replace(
     }
     let journal = database.column(JOURNAL)?;
     batch.delete_range_cf(journal, converted.journal_end.as_slice(), AFTER_ALL);
-    let applied = database.meta::<AppliedRow>(key::APPLIED)?;
-    if let Some(last) = applied.and_then(|applied| applied.meta.last_log_id) {
+    if let Some(last) = last_applied {
         let log = database.column(LOG)?;
         batch.delete_range_cf(log, index_key(0), index_key(last.index + 1));
         database.put_meta(&mut batch, key::PURGED, &last)?;

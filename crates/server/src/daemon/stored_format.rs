@@ -2,6 +2,7 @@
 
 use aegis_updates_host::migrate_host_files;
 use aegis_updates_host_os::json_file;
+use aegis_updates_raft::store::OpenError;
 
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
@@ -13,10 +14,18 @@ use crate::migration::{self, Error};
 pub(crate) fn prepare(config: &Config) -> Result<(), Error> {
     prepare_files(config)?;
     let dirs = DataDirectory::of(config);
-    match Identity::load(&dirs.data_dir, &config.node.name) {
-        Ok(Some(identity)) => migration::convert_store(&dirs.raft, identity.store()),
-        // The caller reports an unreadable or foreign identity.
-        Ok(None) | Err(_) => Ok(()),
+    // The caller reports an unreadable or foreign identity.
+    let Ok(Some(identity)) = Identity::load(&dirs.data_dir, &config.node.name) else {
+        return Ok(());
+    };
+    let mut recovered = identity.store();
+    recovered.incarnation += 1;
+    match migration::convert_store(&dirs.raft, identity.store()) {
+        // An interrupted `cluster recover` has moved the store to the next incarnation.
+        Err(Error::Store(OpenError::Foreign { found, .. })) if found == recovered => {
+            migration::convert_store(&dirs.raft, recovered)
+        }
+        result => result,
     }
 }
 

@@ -102,8 +102,9 @@ pub(crate) async fn propose(member: &Member, term: u64, state: &State) -> Result
     let payloads = run_blocking(move || encode(state, journal_from, journal)).await?;
     let mut progress = member.watch();
     for payload in payloads {
-        // `opening` keeps the checkpoint from hiding an outage before this term.
-        let committed = member.propose_in_term(term, Payload::opening(payload), PART_TIMEOUT);
+        // Each part counts as progress. Otherwise the term would open with an outage as long as the
+        // wait for the other hosts' upgrade, and roll an open plan back.
+        let committed = member.propose_in_term(term, Payload::new(payload), PART_TIMEOUT);
         tokio::select! {
             committed = committed => committed?,
             _ = progress.wait_for(|current| current.term != term) => return Err(Error::NotLeader),
