@@ -26,6 +26,8 @@ pub struct ConsensusView {
     pub nodes: BTreeMap<u64, Node>,
     /// True while the latest membership is uncommitted or is a joint configuration.
     pub membership_changing: bool,
+    /// Whether a member has responded with another cluster version.
+    pub is_split: bool,
     /// The index of the last applied entry. Its effects may not be synced to disk yet.
     pub last_applied: Option<u64>,
     /// Index of the newest entry in this member's log.
@@ -130,6 +132,7 @@ impl ConsensusView {
             nodes: membership.nodes,
             membership_changing: is_joint
                 || metrics.committed_membership_config != metrics.membership_config,
+            is_split: false,
             last_applied: applied,
             last_log: metrics.last_log_index,
             quorum_ack_age,

@@ -147,6 +147,7 @@ impl UpdateOrchestrator {
     }
 
     /// Starts a plan and waits until it completes. Dropping the future does not cancel the plan.
+    /// A drain plan completes only when the drain ends.
     ///
     /// # Errors
     ///

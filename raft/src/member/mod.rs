@@ -102,6 +102,8 @@ impl Member {
         let mut view = ConsensusView::from_metrics(&metrics.borrow_watched(), applied);
         // After a panic in the core, its last metrics still report it as running.
         view.running &= self.0.progress.borrow().running;
+        let mut members = view.nodes.keys();
+        view.is_split = members.any(|member| self.version_mismatch(*member).is_some());
         view
     }
 

@@ -209,6 +209,7 @@ impl Model {
             term: self.term,
             quorum_ack_age: Some(Millis(0)),
             membership_changing: false,
+            is_split: false,
             voters: (0..HOSTS).map(voter).collect(),
             hosts: (0..HOSTS).map(host).collect(),
             ..ClusterView::default()

@@ -23,6 +23,6 @@ pub fn newer_hosts(nodes: &[&str]) -> Wait {
 
 fn install(detail: String, place: &str) -> Wait {
     Wait::new(WaitKind::NeedsPerson, "upgrade_unfinished", None, detail)
-        .then("the databases keep serving; plans continue on the version that has a majority of the voters")
+        .then("the databases keep serving; the version that has a majority of the voters is in control")
         .help(place, "apt install ./PACKAGE.deb")
 }

@@ -46,6 +46,7 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
         blocked.extend(window::check_forecast(state, view, plan, node).err());
     }
     blocked.extend(membership(state, view, plan, node).err());
+    blocked.extend(upgrade_finished(view).err());
     blocked.extend(quorum::check_database_quorum(state, view, plan).err());
     blocked.extend(safe_to_stop(view, node).err());
     blocked.extend(replication::check_candidate(view, node).err());
@@ -188,6 +189,16 @@ fn membership(
     gates::membership(state, plan, node)?;
     if view.membership_changing {
         let detail = "a membership change is in progress";
+        return Err(BlockedGate::new(Gate::Membership, detail));
+    }
+    Ok(())
+}
+
+/// Waits for the last host's upgrade. A daemon of another version cannot report the addresses from
+/// which its database replicates, so a restart could miss those writes. Rollbacks do not wait.
+fn upgrade_finished(view: &ClusterView) -> Result<(), BlockedGate> {
+    if view.is_split {
+        let detail = "aegis-updates is not upgraded on every host yet";
         return Err(BlockedGate::new(Gate::Membership, detail));
     }
     Ok(())

@@ -190,6 +190,7 @@ impl Simulation {
             term: self.state.head.term.number,
             quorum_ack_age: Some(Millis(0)),
             membership_changing: false,
+            is_split: false,
             voters: voters.clone().map(voter).collect(),
             clocks: voters.map(clock).collect(),
             hosts: hosts

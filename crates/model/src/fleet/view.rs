@@ -245,6 +245,8 @@ pub struct ClusterView {
     /// The time since a majority of the voters last acknowledged this leader.
     pub quorum_ack_age: Option<Millis>,
     pub membership_changing: bool,
+    /// Whether some members have another cluster version, because an upgrade is unfinished.
+    pub is_split: bool,
     /// The configured voters and their replication status.
     pub voters: BTreeMap<MemberId, Voter>,
     /// The wall clock of each voter that reported it recently, in Unix milliseconds.

@@ -188,6 +188,9 @@ fn slot_membership_and_safe_to_stop_checks_block_grant() {
     fixture.view.membership_changing = true;
     assert_eq!(fixture.waits(), ["gate_membership"]);
     let mut fixture = Fixture::with_nodes(3);
+    fixture.view.is_split = true;
+    assert_eq!(fixture.waits(), ["gate_membership"]);
+    let mut fixture = Fixture::with_nodes(3);
     if let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness {
         let sample = std::sync::Arc::make_mut(sample);
         sample.safe_to_stop = Err("a copy is running".to_owned());

@@ -210,6 +210,7 @@ impl SampleStore {
             term: consensus.term,
             quorum_ack_age: consensus.quorum_ack_age.map(|age| Millis(millis(age))),
             membership_changing: consensus.membership_changing,
+            is_split: consensus.is_split,
             voters: voters(consensus),
             clocks: self.voter_clocks(consensus.term, state, Instant::now()),
             hosts,

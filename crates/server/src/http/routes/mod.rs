@@ -1,4 +1,7 @@
 //! The request handlers, one module per resource, and the steps that several of them share.
+//!
+//! No route makes a host join or leave, or signs a state snapshot, because those need the host's own
+//! key or files.
 
 pub(crate) mod artifacts;
 pub(crate) mod cache;

@@ -238,6 +238,7 @@ impl World {
             term: leadership.term,
             quorum_ack_age: Some(Millis(self.now - leadership.acknowledged_ms)),
             membership_changing: head.membership.is_changing(),
+            is_split: false,
             voters: head.membership.voters.iter().map(voter).collect(),
             clocks: self.voter_clocks(id),
             hosts,
