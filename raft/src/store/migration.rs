@@ -3,10 +3,11 @@
 use std::io;
 use std::path::Path;
 
-use super::columns::{AFTER_ALL, JOURNAL, LOG, STATE, index_key, key};
+use super::columns::{self, AFTER_ALL, JOURNAL, LOG, STATE, index_key, key};
+use super::database::Database;
 use super::identity::{Identity, OpenError, Presence};
 use super::inspect::check_layout;
-use super::open::{Store, read_format_file, unreadable, write_format_file};
+use super::open::{DATABASE, Store, read_format_file, unreadable, write_format_file};
 use super::state::AppliedRow;
 use crate::CLUSTER_VERSION;
 use crate::fatal::Fatal;
@@ -41,9 +42,22 @@ pub fn migrate(
     check_layout(dir).map_err(|file| unreadable(dir, file.reason))?;
     // Every failure is also returned as an error, so the fatal hook has nothing to do.
     let fatal = Fatal::new(|_| {});
+    forget_append_times(dir, fatal.clone()).map_err(|error| unreadable(dir, error))?;
     let store = Store::open(dir, identity, Presence::MustExist, fatal)?;
     replace(&store, convert).map_err(|error| unreadable(dir, error))?;
     write_format_file(dir).map_err(|error| unreadable(dir, error))
+}
+
+/// Deletes the times of the newest appends, which format 1 stored in another form. The checkpoint
+/// records new ones.
+fn forget_append_times(dir: &Path, fatal: Fatal) -> io::Result<()> {
+    // `false`: do not create a missing database.
+    let db = columns::open(&dir.join(DATABASE), false).map_err(io::Error::other)?;
+    let database = Database::new(db, fatal);
+    let mut batch = WriteBatch::default();
+    database.delete_meta(&mut batch, key::APPENDED)?;
+    database.write(batch)?;
+    database.sync()
 }
 
 fn replace(
