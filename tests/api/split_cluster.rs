@@ -75,7 +75,7 @@ async fn host_without_a_leader_names_the_hosts_of_another_version() {
         let summary = summarize(&rig, &[Same, daemon, daemon], None);
         assert_eq!(summary.verdict, Verdict::NoQuorum);
         assert_eq!(codes(&summary), ["upgrade_unfinished"]);
-        let headline = format!("node-2 and node-3 {cause} aegis-updates");
+        let headline = format!("node-2, node-3 {cause} aegis-updates");
         assert!(summary.headline.starts_with(&headline), "{summary:?}");
         assert_eq!(summary.nodes[1].doing, row);
         assert_eq!(summary.nodes[2].other_version, daemon.view().other_version);
@@ -89,11 +89,11 @@ async fn host_without_a_leader_names_the_hosts_of_another_version() {
 async fn recovery_is_advised_only_if_the_upgrade_cannot_restore_the_quorum() {
     let rig = Rig::with_nodes(5).await;
     for (daemons, silent, advises_recovery) in [
-        ([Same, Older, Older, Down, Down], "node-4 and node-5", false),
-        ([Same, Same, Older, Down, Down], "node-4 and node-5", false),
+        ([Same, Older, Older, Down, Down], "node-4, node-5", false),
+        ([Same, Same, Older, Down, Down], "node-4, node-5", false),
         (
             [Same, Older, Down, Down, Down],
-            "node-3, node-4 and node-5",
+            "node-3, node-4, node-5",
             true,
         ),
     ] {
@@ -110,6 +110,7 @@ async fn recovery_is_advised_only_if_the_upgrade_cannot_restore_the_quorum() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_does_not_take_an_older_host_for_a_lost_one() {
     let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
     let explain = async || rig.member_service.explain().await.unwrap();
     let silent = |waits: &[Wait]| {
         let waits = waits.iter().filter(|wait| wait.code == "daemon_silent");

@@ -29,7 +29,9 @@ use aegis_updates_server::testing::{
     StateService as _, StatusService as _, Timeouts, WriteError, maintain_membership, peer_handler,
     run_reconciler, run_ticks, wire,
 };
-use aegis_updates_testbed::chaos::harness::bootstrap::{founder, founder_credentials};
+use aegis_updates_testbed::chaos::harness::bootstrap::{
+    founder, founder_credentials, requested_key,
+};
 pub use aegis_updates_testbed::chaos::harness::helpers::{
     CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
 };
@@ -297,7 +299,7 @@ impl TestCluster {
                 api: String::new(),
                 peer: peer.clone(),
                 zone: None,
-                key: None,
+                key: Some(requested_key(&request)),
                 observe_only: false,
             },
             csr_pem: request.csr_pem.clone(),

@@ -13,11 +13,13 @@ use crate::scenario::{self, NEW_VERSION};
 
 /// The paths that a restore skips. The new cluster keeps its own identity and `admin` token, and plans
 /// and join tokens belong to the lost cluster.
-const NOT_RESTORED: [&str; 5] = [
+const NOT_RESTORED: [&str; 7] = [
     "settings/cluster/id = ",
     "settings/version = ",
     "token/admin/",
     "token/join-",
+    "token/reusable-join-",
+    "token/spent/",
     "plan/",
 ];
 

@@ -20,6 +20,8 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
+use crate::network;
+
 pub const NODES: [&str; 3] = ["db1", "db2", "db3"];
 /// A fourth host, which is a member only while a test joins it. A plan updates it first.
 pub const SPARE: &str = "db0";
@@ -36,8 +38,8 @@ pub struct Cluster {
     daemons: [Option<Child>; 4],
     _origin: Origin,
     directory: TempDir,
-    /// Keeps other tests from using the same addresses, in this process and in others.
-    _lock: File,
+    /// Keeps other tests in the host's network from using the same addresses.
+    _lock: Option<File>,
 }
 
 /// Returns the address of `port` on the node's own loopback IP. The HTTP API uses port 7460.
@@ -63,6 +65,16 @@ impl Cluster {
     pub async fn new(program: impl Into<PathBuf>) -> Self {
         let lock = File::create(lock_path("fixture.lock")).unwrap();
         lock.lock().unwrap();
+        Self::create(program.into(), Some(lock)).await
+    }
+
+    /// Like `new`, for the current build in a network namespace of the calling thread. Needs root.
+    pub async fn isolated() -> Self {
+        network::isolate_thread();
+        Self::create(CURRENT_BUILD.into(), None).await
+    }
+
+    async fn create(program: PathBuf, lock: Option<File>) -> Self {
         let directory = TempDir::new().unwrap();
         for node in hosts() {
             let home = directory.path().join(node);
@@ -79,7 +91,7 @@ impl Cluster {
         };
         let origin = wait::wait_for(TIMEOUT, "the release server's address is free", bind).await;
         Self {
-            program: program.into(),
+            program,
             environment: Vec::new(),
             daemons: Default::default(),
             _origin: origin.unwrap(),

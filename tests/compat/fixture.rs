@@ -11,7 +11,7 @@ use ruzstd::decoding::StreamingDecoder;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use crate::cluster::{CURRENT_BUILD, Cluster};
+use crate::cluster::Cluster;
 
 pub const DIRECTORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/fixtures");
 pub const MANIFEST: &str = "manifest.json";
@@ -110,7 +110,7 @@ impl Fixture {
     /// Unpacks a scene into a cluster of this build. The daemons are not started.
     pub async fn unpack(&self, scene: Scene) -> (Cluster, Manifest) {
         println!("{}: {}", self.name, scene.name());
-        let mut cluster = Cluster::new(CURRENT_BUILD).await;
+        let mut cluster = Cluster::isolated().await;
         let decoder = StreamingDecoder::new(File::open(self.archive()).unwrap()).unwrap();
         for entry in tar::Archive::new(decoder).entries().unwrap() {
             let mut entry = entry.unwrap();

@@ -143,24 +143,24 @@ impl Member {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs strace and libfaketime: cargo xtask test --real"]
+#[tokio::test]
+#[ignore = "needs root, strace and libfaketime: cargo xtask test --real"]
 async fn conversion_resumes_after_a_kill_at_every_write() {
     for fixture in [FORMAT_1, PREVIOUS_RELEASE] {
         Member::unpack(fixture).await.kill_at_every_write();
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime, root and permission to mount: cargo xtask test --real"]
+#[tokio::test]
+#[ignore = "needs root and libfaketime: cargo xtask test --real"]
 async fn conversion_resumes_after_a_full_disk() {
     for fixture in [FORMAT_1, PREVIOUS_RELEASE] {
         Member::unpack(fixture).await.fill_disk_at_every_size();
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime: cargo xtask test --real"]
+#[tokio::test]
+#[ignore = "needs root and libfaketime: cargo xtask test --real"]
 async fn repeated_conversion_changes_nothing() {
     for fixture in [FORMAT_1, PREVIOUS_RELEASE] {
         Member::unpack(fixture)
@@ -169,8 +169,8 @@ async fn repeated_conversion_changes_nothing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime: cargo xtask test --real"]
+#[tokio::test]
+#[ignore = "needs root and libfaketime: cargo xtask test --real"]
 async fn format_1_is_not_converted_while_a_daemon_holds_the_lock() {
     let (cluster, _) = table::find(FORMAT_1).unpack(Scene::Paused).await;
     let before = Store::read(&cluster, "db1");

@@ -4,8 +4,8 @@ use crate::cluster::NODES;
 use crate::fixture::Scene;
 use crate::table;
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime: cargo xtask test --real"]
+#[tokio::test]
+#[ignore = "needs root and libfaketime: cargo xtask test --real"]
 async fn leave_deletes_the_data_directory_of_every_release() {
     for fixture in table::ALL {
         let (cluster, _) = fixture.unpack(Scene::InProgress).await;

@@ -39,8 +39,8 @@ async fn fail_to_start(cluster: &Cluster) -> Output {
     output
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs libfaketime: cargo xtask test --real"]
+#[tokio::test]
+#[ignore = "needs root and libfaketime: cargo xtask test --real"]
 async fn daemon_rejects_each_file_in_a_newer_format_and_leaves_it_unchanged() {
     let (cluster, _) = table::find(PREVIOUS_RELEASE).unpack(Scene::Paused).await;
     for (file, newer) in [

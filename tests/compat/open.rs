@@ -1,10 +1,13 @@
 //! Starts the current build on every scene of a fixture, checks its contents, and finishes the plan
 //! that was active.
 
+use std::thread;
+
 use aegis_updates_model::base::version;
 use aegis_updates_raft::pki::{self, Authority, Credentials};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use tokio::runtime;
 
 use crate::cluster::{Cluster, NODES, SPARE};
 use crate::fixture::{Fixture, JOURNAL, Manifest, SPARE_PLAN, SPARE_SCOPE, Scene};
@@ -12,25 +15,39 @@ use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 use crate::store::{Rows, Store};
 use crate::{backup, responses, stored_fields};
 
-pub async fn check(fixture: &Fixture) {
-    for scene in Scene::ALL {
-        let (mut cluster, manifest) = fixture.unpack(scene).await;
-        let journal = common_journal(&cluster);
-        stored_fields::assert_kept(fixture, &cluster);
-        cluster.start_all().await;
-        assert_members_agree(&cluster).await;
-        assert_contents(fixture, &cluster, &manifest, scene).await;
-        match scene {
-            Scene::InProgress => complete(&cluster, &manifest).await,
-            Scene::Paused => resume(fixture, &cluster, &manifest).await,
-            Scene::RollingBack => roll_back(fixture, &mut cluster, &manifest).await,
+/// The scenes mostly wait for their plans, so each runs in its own thread.
+pub fn check(fixture: &Fixture) {
+    thread::scope(|scope| {
+        for scene in Scene::ALL {
+            let run = move || {
+                let runtime = runtime::Builder::new_current_thread().enable_all().build();
+                runtime.unwrap().block_on(async {
+                    check_scene(fixture, scene).await;
+                    if scene == Scene::InProgress && fixture.format >= 2 {
+                        backup::check(fixture).await;
+                    }
+                });
+            };
+            let thread = thread::Builder::new().name(scene.name().to_owned());
+            thread.spawn_scoped(scope, run).unwrap();
         }
-        assert_members_agree(&cluster).await;
-        assert_journal_starts_with(&mut cluster, &journal).await;
+    });
+}
+
+async fn check_scene(fixture: &Fixture, scene: Scene) {
+    let (mut cluster, manifest) = fixture.unpack(scene).await;
+    let journal = common_journal(&cluster);
+    stored_fields::assert_kept(fixture, &cluster);
+    cluster.start_all().await;
+    assert_members_agree(&cluster).await;
+    assert_contents(fixture, &cluster, &manifest, scene).await;
+    match scene {
+        Scene::InProgress => complete(&cluster, &manifest).await,
+        Scene::Paused => resume(fixture, &cluster, &manifest).await,
+        Scene::RollingBack => roll_back(fixture, &mut cluster, &manifest).await,
     }
-    if fixture.format >= 2 {
-        backup::check(fixture).await;
-    }
+    assert_members_agree(&cluster).await;
+    assert_journal_starts_with(&mut cluster, &journal).await;
 }
 
 /// The members agree, so one of them stands for all.

@@ -6,8 +6,8 @@ use crate::cluster::Cluster;
 use crate::fixture::{JOURNAL, Manifest, PENDING_PLAN, Scene};
 
 /// Response fields that are not compared: display text, values derived from the current state, and
-/// `drain_then`, which was renamed to `in_flight`.
-const NOT_COMPARED: [&str; 9] = [
+/// the removed fields `drain_then` and `accepts_limits`.
+const NOT_COMPARED: [&str; 10] = [
     "told",
     "next",
     "for_ms",
@@ -17,6 +17,7 @@ const NOT_COMPARED: [&str; 9] = [
     "activation",
     "records",
     "drain_then",
+    "accepts_limits",
 ];
 
 /// The fields that follow the hosts' latest reports or the active plan, even in a plan that has ended.

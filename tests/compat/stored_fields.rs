@@ -18,7 +18,8 @@ const VERSION: &str = "head/version = ";
 /// and the times of the newest appends.
 const REPLACED_META: [&str; 4] = ["format", "purged", "image", "appended"];
 /// The old and new spelling of the state's fields, for stored format 1.
-const FORMAT_1_RENAMES: [(&str, &str); 11] = [
+const FORMAT_1_RENAMES: [(&str, &str); 12] = [
+    (r#"/goal = "StandDown""#, r#"/goal = "Revert""#),
     (r#"/drain_then = "proceed""#, r#"/in_flight = "drain""#),
     (r#"/which = "First""#, r#"/kind = "Drain""#),
     (r#"/which = "Second""#, r#"/kind = "Restart""#),
@@ -51,11 +52,9 @@ enum Body {
 
 /// Converts a copy of each member's data directory, and leaves the original in place.
 pub fn assert_kept(fixture: &Fixture, cluster: &Cluster) {
-    std::thread::scope(|scope| {
-        for node in NODES {
-            scope.spawn(move || assert_member_kept(fixture, cluster, node));
-        }
-    });
+    for node in NODES {
+        assert_member_kept(fixture, cluster, node);
+    }
 }
 
 fn assert_member_kept(fixture: &Fixture, cluster: &Cluster, node: &str) {

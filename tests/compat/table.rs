@@ -17,10 +17,10 @@ macro_rules! fixtures {
         }),*];
 
         $(
-            #[tokio::test(flavor = "multi_thread")]
-            #[ignore = "needs libfaketime: cargo xtask test --real"]
-            async fn $test() {
-                open::check(find($name)).await;
+            #[test]
+            #[ignore = "needs root and libfaketime: cargo xtask test --real"]
+            fn $test() {
+                open::check(find($name));
             }
         )*
     };

@@ -83,7 +83,7 @@ test_interruption_after_first_host() {
     within 30 is_apt_done 2
     expect_packages "$new" "$old" "$old"
     expect_installed_daemon 1
-    within 60 status_has 1 'db2 and db3 still run an older aegis-updates' ||
+    within 60 status_has 1 'db2, db3 still run an older aegis-updates' ||
         fail "the status on db1 does not name db2 and db3: $(on 1 aegis-updates status)"
 
     backup=$(backups)

@@ -158,11 +158,7 @@ pub fn init(config: &Config, imported_ca: Option<Authority>) -> Result<Formed, E
 /// Returns this host's identity if it created its cluster, with `ca` if that is given.
 pub fn founded_here(config: &Config, ca: Option<&Authority>) -> Option<Identity> {
     let (identity, credentials) = stored_membership(config)?;
-    let has_ca = ca.is_none_or(|ca| {
-        credentials
-            .authority_pem
-            .contains(ca.certificate_pem.trim())
-    });
+    let has_ca = ca.is_none_or(|ca| ca.is_in(&credentials.authority_pem));
     (identity.member == FOUNDER && has_ca).then_some(identity)
 }
 
@@ -340,7 +336,7 @@ error.to_string()
 /// Whether the operator has put this CA where the daemon keeps it.
 fn is_stored(authority: &Authority, dirs: &DataDirectory) -> bool {
     let stored = files::read_pem(&dirs.tls.join("ca.pem"));
-    stored.is_ok_and(|pem| pem.contains(authority.certificate_pem.trim()))
+    stored.is_ok_and(|pem| authority.is_in(&pem))
 }
 
 fn check_not_member(config: &Config) -> Result<(), Error> {

@@ -583,7 +583,7 @@ fn failed_rollback_is_explained_and_not_offered_unchanged() {
     sample_of(&mut fixture, 2).remarks.data.rollback_loses = ["kv".to_owned()].into();
     assert_eq!(
         commands(&single_wait(&fixture)),
-        ["aegis-updates rollback p-1 --accept-loss kv"]
+        ["aegis-updates rollback p-1 --accept-loss kv --accept-loss-on n2"]
     );
     set_running(&mut fixture, 3, "1.0.0", b"old");
     let mixed = &explain_waits(&fixture)[0];
@@ -647,6 +647,7 @@ fn restart_raises_an_alarm_only_if_it_goes_wrong() {
         fixture.set_unhealthy(2, 500);
         set_health_error(&mut fixture, 2, error);
         sample_of(&mut fixture, 2).step = Some(sampled_in);
+        sample_of(&mut fixture, 2).remarks.has_crashed = error == crashed;
         let wait = single_wait(&fixture);
         assert!(wait.help.is_empty(), "{wait:?}");
         assert_eq!(

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
+use aegis_updates_model::fleet::intent::{Permit, PermitKind};
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::spec::Release;
@@ -269,7 +270,15 @@ fn unhealthy_nodes_or_quarantine_block_automatic_roll() {
         |fixture| fixture.set_unreachable(3, 5_000),
         |fixture| fixture.node(2).drift = Some("the binary was replaced".to_owned()),
         |fixture| fixture.node(1).observe_only = true,
-        |fixture| fixture.give_slot(2),
+        |fixture| {
+            fixture.give_slot(2);
+            let node = fixture.node(2);
+            node.open_permits.push(Permit {
+                generation: node.generation,
+                kind: PermitKind::Restart,
+                attempt: 1,
+            });
+        },
         |fixture| {
             fixture.state.quarantine.insert(Quarantine {
                 sha256: Digest::of(b"newest"),

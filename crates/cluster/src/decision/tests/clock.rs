@@ -9,6 +9,7 @@ use crate::state_machine::commands::{Command, Tick};
 
 const HOUR: u64 = 3_600_000;
 const EARLIER: u64 = NOW - 3 * HOUR;
+const RESET: u64 = HOUR;
 const LATER: u64 = NOW + 3 * HOUR;
 
 /// Returns a cluster whose plan's window is open by the cluster's clock.
@@ -28,11 +29,14 @@ fn find_wait(fixture: &Fixture, code: &str) -> Option<Wait> {
 
 #[test]
 fn window_opens_only_if_a_majority_has_reached_the_cluster_time() {
-    let cases: [(u64, &[u64], bool, bool); 11] = [
-        (3, &[EARLIER; 3], false, true),
-        (3, &[NOW - 10_001; 3], false, true),
+    let cases: [(u64, &[u64], bool, bool); 13] = [
+        // The next entry corrects the cluster's clock, so there is nothing to report.
+        (3, &[EARLIER; 3], false, false),
+        (3, &[NOW - 10_001; 3], false, false),
         (3, &[NOW - 10_000; 3], true, false),
-        (3, &[NOW, EARLIER, EARLIER], false, true),
+        (3, &[NOW, EARLIER, EARLIER], false, false),
+        // The cluster does not follow clocks that have been reset.
+        (3, &[RESET; 3], false, true),
         // Only the leader's clock is wrong.
         (3, &[EARLIER, NOW, NOW], true, false),
         (3, &[LATER, NOW, NOW], true, false),
@@ -40,7 +44,8 @@ fn window_opens_only_if_a_majority_has_reached_the_cluster_time() {
         (3, &[NOW, NOW], true, false),
         (3, &[NOW, EARLIER], false, true),
         (3, &[NOW], false, false),
-        (1, &[EARLIER], false, true),
+        (1, &[EARLIER], false, false),
+        (1, &[RESET], false, true),
         (1, &[NOW], true, false),
     ];
     for (node_count, clocks, opens, is_reported) in cases {

@@ -263,11 +263,8 @@ fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
             commands(&waits[0]),
             ["rollback p-1", "rollback p-1 --accept-loss vault"]
         );
-        assert!(
-            waits[0].help[1]
-                .when
-                .contains("losing all secrets on n1 and any other")
-        );
+        let when = &waits[0].help[1].when;
+        assert!(when.contains("losing all secrets on n1"), "{when}");
     }
 }
 

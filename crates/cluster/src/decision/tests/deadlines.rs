@@ -198,10 +198,14 @@ fn time_without_contact_does_not_count_against_a_deadline() {
     let mut fixture = with_status(Status::Updating {
         step: Some(Step::Verifying),
     });
+    fixture.node(2).open_permits = vec![restart_permit(&fixture)];
     set_elapsed(&mut fixture, allowed_ms + 1);
     fixture.progress(2).unreachable_since_run_ms = Some(1);
     let returned = fixture.decide().proposal.unwrap();
-    assert!(matches!(returned, Command::RecordUnreachable(_)));
+    assert!(
+        matches!(returned, Command::RecordUnreachable(_)),
+        "{returned:?}"
+    );
     fixture.commit(returned);
     assert_eq!(failed_node(&fixture), None);
     fixture.state.head.clock.run_ms += allowed_ms + 1;
@@ -308,13 +312,13 @@ fn outage_starts_when_the_host_was_last_seen() {
 fn reachability_changes_are_recorded_once() {
     let mut fixture = Fixture::with_nodes(3);
     let reachable_host = fixture.host(2).clone();
-    let record = |fixture: &Fixture, is_reachable| {
+    let record = |fixture: &Fixture, is_reachable: bool| {
         let (plan, node) = (PlanId(1), name(2));
         let record = RecordUnreachable {
             plan,
             node,
             is_reachable,
-            unreachable_for_ms: None,
+            unreachable_for_ms: (!is_reachable).then_some(ISOLATED_AFTER.0 + 1),
         };
         assert_eq!(
             fixture.decide().proposal,

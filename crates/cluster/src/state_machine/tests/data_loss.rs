@@ -56,7 +56,9 @@ fn assert_waits_for_operator(cluster: &mut TestCluster, nodes_with_writes: &str)
     assert!(matches!(cluster.status(), Status::Paused { .. }));
     let detail = cluster.plan().detail.clone().unwrap();
     assert!(
-        detail.ends_with(&format!("wrote on {nodes_with_writes} since the update")),
+        detail.ends_with(&format!(
+            "writes made on {nodes_with_writes} since the update"
+        )),
         "{detail}"
     );
     let (plan, nodes) = (PLAN, None);

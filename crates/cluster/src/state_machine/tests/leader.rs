@@ -13,6 +13,7 @@
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::base::limits::HANDOFF_TRIES_MAX;
+use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::fleet::observation::{Database, IntentResult};
 use aegis_updates_model::plans::plan::{Direction, Scope, Status};
 use aegis_updates_model::plans::progress;
@@ -376,11 +377,15 @@ fn failure_ends_unstarted_plan_and_waits_if_paused() {
         (cluster.status(), cluster.rollback_scope()),
         (Status::Failed, None)
     );
-    // A granted node may already have started its update.
+    // A granted node is untouched until it has a permit.
     let mut granted = rolling(Strategy::default());
     granted.apply_as_leader(granted.grant(2, Purpose::Update, &[]));
+    let mut permitted = granted.fork();
     granted.apply_as_leader(fail(&granted, 2));
-    assert_eq!(granted.status(), Status::RollingBack);
+    assert_eq!(granted.status(), Status::Failed);
+    permitted.permit(2, PermitKind::Drain).unwrap();
+    permitted.apply_as_leader(fail(&permitted, 2));
+    assert_eq!(permitted.status(), Status::RollingBack);
     // A paused plan starts its rollback only when it is resumed.
     let mut paused = rolling(Strategy::default());
     paused.update(2);
@@ -411,9 +416,7 @@ fn untouched_healthy_node_counts_as_rolled_back() {
         cluster.update(3);
         cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
         if permitted {
-            cluster
-                .permit(2, aegis_updates_model::fleet::intent::PermitKind::Drain)
-                .unwrap();
+            cluster.permit(2, PermitKind::Drain).unwrap();
         }
         cluster.node(2).database = database;
         cluster.report_result(2, failed.clone(), permitted).unwrap();

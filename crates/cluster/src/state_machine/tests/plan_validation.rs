@@ -121,6 +121,9 @@ fn membership_change_or_held_slot_blocks_execute() {
     rolling.start_update(2);
     let slot = rolling.node(2).slot.clone();
     cluster.node(2).slot = slot;
+    // The plan takes over the slot, unless the host may still be restarting the database.
+    assert_eq!(cluster.fork().apply_as_operator(execute()).err(), None);
+    cluster.node(2).open_permits = rolling.node(2).open_permits.clone();
     assert_eq!(blocked(&mut cluster), [Gate::Slot]);
 }
 

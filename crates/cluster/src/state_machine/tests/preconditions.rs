@@ -79,7 +79,7 @@ fn grants_wait_for_backups_and_failed_backup_pauses() {
             .detail
             .as_ref()
             .unwrap()
-            .ends_with("n3 made no backup: no room")
+            .ends_with("the database backup on n3 failed: no room")
     );
     cluster
         .apply_as_operator(

@@ -153,7 +153,8 @@ fn jump_before_the_formation_does_not_extend_the_first_token() {
     };
     cluster.apply_as_leader(form.into());
     assert_eq!(set_clocks(&mut cluster, START), START);
-    assert_eq!(expiry(&cluster, "first"), START + TOKEN_TTL.0);
+    let token = &cluster.state.tokens[&"first".to_owned()];
+    assert_eq!(token.expires_wall_ms, START + TOKEN_TTL.0);
 }
 
 #[test]

@@ -13,7 +13,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::network::{JOIN, request_join};
-use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint};
+use aegis_updates_raft::pki::{Authority, Credentials, Request, fingerprint, public_key_hash};
 use aegis_updates_server::testing::wire::{Admitted, JoinRequest, JoinResponse};
 use aegis_updates_server::testing::{MemberService, StateService as _, wire};
 use hyper::body::Bytes;
@@ -92,7 +92,7 @@ impl ChaosCluster {
                 api: String::new(),
                 peer: address.to_string(),
                 zone: None,
-                key: None,
+                key: Some(requested_key(&request)),
                 observe_only: false,
             },
             csr_pem: request.csr_pem,
@@ -189,6 +189,11 @@ impl ChaosCluster {
         };
         self.members.lock().unwrap().insert(name, entry);
     }
+}
+
+/// Returns the key that a joining host must declare with this certificate request.
+pub fn requested_key(request: &Request) -> Digest {
+    Digest::from_bytes(public_key_hash(&request.csr_pem).unwrap())
 }
 
 /// Issues the founder's certificate directly, because there is no member to ask.
