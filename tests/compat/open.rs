@@ -39,6 +39,7 @@ async fn check_scene(fixture: &Fixture, scene: Scene) {
     let journal = common_journal(&cluster);
     stored_fields::assert_kept(fixture, &cluster);
     cluster.start_all().await;
+    wait_for_checkpoint(&cluster).await;
     assert_members_agree(&cluster).await;
     assert_contents(fixture, &cluster, &manifest, scene).await;
     match scene {
@@ -48,6 +49,21 @@ async fn check_scene(fixture: &Fixture, scene: Scene) {
     }
     assert_members_agree(&cluster).await;
     assert_journal_starts_with(&mut cluster, &journal).await;
+}
+
+/// Members serve reads before the checkpoint, while their digests still differ. The first journal
+/// record of the new term follows it.
+async fn wait_for_checkpoint(cluster: &Cluster) {
+    let is_term_open = async || {
+        let response = cluster.try_get("db1", "/cluster").await?;
+        let journal = cluster
+            .try_get("db1", "/journal?order=newest&limit=1")
+            .await?;
+        (journal["records"][0]["term"].as_u64()? == response["term"].as_u64()?).then_some(())
+    };
+    cluster
+        .wait_for("the leader has opened its term", is_term_open)
+        .await;
 }
 
 /// The members agree, so one of them stands for all.

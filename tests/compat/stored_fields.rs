@@ -18,7 +18,8 @@ const VERSION: &str = "head/version = ";
 /// and the times of the newest appends.
 const REPLACED_META: [&str; 4] = ["format", "purged", "image", "appended"];
 /// The old and new spelling of the state's fields, for stored format 1.
-const FORMAT_1_RENAMES: [(&str, &str); 12] = [
+const FORMAT_1_RENAMES: [(&str, &str); 13] = [
+    (r#"/answer = "StoodDown""#, r#"/answer = "Reverted""#),
     (r#"/goal = "StandDown""#, r#"/goal = "Revert""#),
     (r#"/drain_then = "proceed""#, r#"/in_flight = "drain""#),
     (r#"/which = "First""#, r#"/kind = "Drain""#),
@@ -33,6 +34,8 @@ const FORMAT_1_RENAMES: [(&str, &str); 12] = [
     ("/1/wall_ms = ", "/wall_ms = "),
     ("/1/result/Ok", "/reply"),
 ];
+/// Format 1 copied a grant's health samples into the node's row. The journal's record of the grant has them.
+const FORMAT_1_COPY: &str = "/intent/taken/evidence/";
 /// The fields of log entries that chose a cluster version. `RaiseVersion` is read as a tick.
 const DROPPED_FROM_ENTRIES: [&str; 2] =
     ["/command/RaiseVersion/", "/command/FormCluster/version = "];
@@ -110,6 +113,7 @@ fn assert_state_kept(fixture: &Fixture, before: &Store, after: &Store) {
             .fold(field, |it, (old, new)| it.replace(old, new))
     };
     let stored = fields::of_rows(&before.state).into_iter();
+    let stored = stored.filter(|field| !field.contains(FORMAT_1_COPY));
     let stored = stored
         .filter(|field| !field.starts_with(VERSION))
         .map(rename);

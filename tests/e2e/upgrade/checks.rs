@@ -115,7 +115,7 @@ async fn journal(cluster: &Cluster, member: &str, last: u64) -> Vec<Record> {
     let mut records = Vec::new();
     let mut cursor = String::new();
     loop {
-        let path = format!("/journal?consistency=local&limit=500{cursor}");
+        let path = format!("/journal?limit=500{cursor}");
         let page: Journal = api::parse(get(cluster, member, &path).await).unwrap();
         records.extend(page.records.into_iter().filter(|it| it.index <= last));
         let Some(next) = page.next_cursor else {

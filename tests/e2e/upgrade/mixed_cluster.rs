@@ -33,9 +33,12 @@ impl MixedCluster {
         };
         let cluster = stage::form(tools, options).await;
         let membership: Membership = api::parse(cluster.get("/cluster").await).unwrap();
+        // The hosts have joined in order, and member IDs start at 1.
+        let voters = membership.voters.iter();
+        let voters = voters.map(|member| names[member.0 as usize - 1].to_owned());
         let mixed = Self {
             cluster,
-            voters: membership.voters.iter().map(ToString::to_string).collect(),
+            voters: voters.collect(),
             upgraded: BTreeSet::new(),
             binaries,
         };
