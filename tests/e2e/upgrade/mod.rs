@@ -105,6 +105,7 @@ async fn state_of_the_largest_cluster_is_upgraded() {
         heartbeat: Millis(500),
         election_min: Millis(3_000),
         election_max: Millis(6_000),
+        quorum_loss_grace: Millis(36_000),
         ..TIMINGS
     };
     let mut mixed = MixedCluster::form(script.names, timings).await;
