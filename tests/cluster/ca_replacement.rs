@@ -48,12 +48,17 @@ async fn impostor(cluster: &TestCluster, authority: &Authority, id: u64) -> Test
     // The impostor also trusts the members' current CA, so that any rejection comes from the
     // members.
     let current_ca_pem = cluster.members[0].keys().credentials.authority_pem;
+    let credentials = Credentials {
+        authority_pem: format!("{}{current_ca_pem}", authority.certificate_pem),
+        certificate_pem: issued.unwrap(),
+        key_pem: request.key_pem,
+    };
+    impostor_with(cluster, credentials, id).await
+}
+
+async fn impostor_with(cluster: &TestCluster, credentials: Credentials, id: u64) -> TestMember {
     let keys = Keys {
-        credentials: Credentials {
-            authority_pem: format!("{}{current_ca_pem}", authority.certificate_pem),
-            certificate_pem: issued.unwrap(),
-            key_pem: request.key_pem,
-        },
+        credentials,
         authorities: Vec::new(),
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -78,10 +83,10 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
     // Three voters and one learner.
     let mut cluster = TestCluster::new(4).await;
     cluster.wait_for_voters(3).await;
-    // One impostor claims an unused member ID, and the other claims that of member 2.
+    // One impostor claims an unused member ID, and the other has stolen member 2's key.
     let early_impostors = [
         impostor(&cluster, &cluster.authority, 99).await,
-        impostor(&cluster, &cluster.authority, 2).await,
+        impostor_with(&cluster, cluster.members[1].keys().credentials, 2).await,
     ];
     for impostor in &early_impostors {
         let response = request_hosts(impostor).await;

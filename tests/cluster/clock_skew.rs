@@ -57,8 +57,8 @@ pub fn sample() -> Sample {
 async fn clock_ahead_is_reported_until_the_hosts_catch_up() {
     let mut cluster = TestCluster::with_three_voters().await;
     cluster.start_sampling();
-    // The second offset leaves the hosts' clocks wrong, so only the passing time ends the report.
-    for (ahead_ms, is_reported) in [(-3 * 3_600_000, true), (-15_000, false)] {
+    // The cluster's clock does not follow hosts whose clocks have been reset to an implausible year.
+    for (ahead_ms, is_reported) in [(-3 * TEN_YEARS_MS, true), (-15_000, false)] {
         for member in &cluster.members {
             member.clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
         }
