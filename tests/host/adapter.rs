@@ -15,6 +15,7 @@ use aegis_updates_host_database::{
     wait_for_healthy,
 };
 use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_testbed::releases::{Recipe, Release};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
@@ -171,25 +172,12 @@ async fn adapter_logs_in_again_after_restart() {
         .environment
         .push(("REFERENCE_PASSWORD", PASSWORD.to_owned()));
     let node = fixture.start_healthy(&release.path).await;
-    let target_peer = peer(&fixture);
-    let anonymous_error = adapter(&fixture, None)
-        .peer_view(&target_peer)
-        .await
-        .unwrap_err();
-    assert!(
-        matches!(
-            anonymous_error,
-            AdapterError::UnexpectedStatus { status: 401, .. }
-        ),
-        "{anonymous_error}"
+    assert_eq!(
+        adapter(&fixture, None).probe_count().await,
+        Err(DataError::LoginRequired)
     );
-    // The drain call is best effort, so a refused login does not fail it.
-    for credentials in [None, Some((USER, "wrong"))] {
-        let peers = std::slice::from_ref(&target_peer);
-        adapter(&fixture, credentials).drain(peers).await.unwrap();
-    }
     let login_error = adapter(&fixture, Some((USER, "wrong")))
-        .peer_view(&target_peer)
+        .back_up()
         .await
         .unwrap_err();
     assert!(
@@ -200,17 +188,38 @@ async fn adapter_logs_in_again_after_restart() {
     assert!(!login_error.to_string().contains("wrong "));
 
     let adapter = adapter(&fixture, Some((USER, PASSWORD)));
-    // The login succeeds, and `None` means that the peer list does not contain this node.
-    assert_eq!(adapter.peer_view(&target_peer).await.unwrap(), None);
-    // A roll must not wait for a peer that can never list this node.
-    assert_eq!(adapter.ask_peer(&target_peer).await, None);
+    adapter.back_up().await.unwrap();
     node.stop().await;
     let _node = fixture.start_healthy(&release.path).await;
-    assert_eq!(
-        adapter.peer_view(&target_peer).await.unwrap(),
-        None,
-        "the adapter must log in again after the restart"
-    );
+    let backup = adapter.back_up().await;
+    backup.expect("the adapter must log in again after the restart");
+}
+
+#[tokio::test]
+async fn peer_with_users_gives_no_rejoin_evidence() {
+    let directory = tempfile::tempdir().unwrap();
+    let release = build_release(directory.path());
+    let local = NodeSetup::new(directory.path(), "n1");
+    let mut remote = NodeSetup::new(directory.path(), "n2");
+    remote.environment.extend([
+        ("REFERENCE_USERNAME", USER.to_owned()),
+        ("REFERENCE_PASSWORD", PASSWORD.to_owned()),
+    ]);
+    let _node = remote.start_healthy(&release.path).await;
+    let other = peer(&remote);
+    // The result is the same if the peer has this host's address, as a replaced node can.
+    for fixture in [&local, &remote] {
+        let adapter = adapter(fixture, Some((USER, PASSWORD)));
+        let error = adapter.peer_view(&other).await.unwrap_err();
+        assert!(
+            matches!(error, AdapterError::UnexpectedStatus { status: 401, .. }),
+            "{error}"
+        );
+        // A roll must not wait for a peer that can never list this node.
+        assert_eq!(adapter.ask_peer(&other).await, None);
+        // The drain mark is best effort, so its rejection is no error.
+        adapter.drain(std::slice::from_ref(&other)).await.unwrap();
+    }
 }
 
 #[tokio::test]

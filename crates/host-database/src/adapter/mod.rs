@@ -272,11 +272,9 @@ impl Adapter {
         if !self.health_of(peer).await?.healthy {
             return None;
         }
+        // An Aegis with users rejects this request. It also rejects this node's heartbeats, so its
+        // list would prove nothing.
         let entry = self.peer_view(peer).await.ok()?;
-        // Such a peer may list this node from its own join, but never updates that entry.
-        if matches!(self, Self::Aegis(aegis) if aegis.rejects_heartbeats(peer)) {
-            return None;
-        }
         Some((peer.name.clone(), entry.map(|entry| entry.last_seen_ms)))
     }
 

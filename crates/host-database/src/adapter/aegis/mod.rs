@@ -1,5 +1,5 @@
 //! The HTTP client for Aegis, the database server that this daemon updates. It checks health, marks
-//! the node as draining, creates backups and logs in when required.
+//! the node as draining, creates backups and logs in to the local server when required.
 //!
 //! The health endpoint reports the version, and the peers' member lists confirm that a node has
 //! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
@@ -266,11 +266,14 @@ impl Aegis {
         probe_health(self.client_for(address), &url, self.ca_file.as_ref()).await
     }
 
-    /// Marks this node as draining at each peer. Aegis only displays the mark, so a failure is logged and ignored.
+    /// Marks this node as draining at each peer that has no users. Aegis only displays the mark, so a
+    /// failure is logged and ignored.
     pub async fn drain(&self, peers: &[Peer]) -> Result<(), Error> {
         let path = format!("/api/v1/admin/nodes/{}/drain", self.settings.node_id);
         join_all(peers.iter().map(async |peer| {
-            let response = self.send(Method::POST, &peer.address, &path).await;
+            let response = self
+                .send_anonymous(Method::POST, &peer.address, &path)
+                .await;
             if let Err(error) = response.and_then(BufferedResponse::require_success) {
                 tracing::debug!(peer = peer.name, %error, "the peer did not accept the drain mark");
             }
@@ -279,17 +282,12 @@ impl Aegis {
         Ok(())
     }
 
-    /// Whether `peer` has accepted a login. An Aegis that has users rejects its peers' heartbeats,
-    /// because they carry no token.
-    pub(super) fn rejects_heartbeats(&self, peer: &Peer) -> bool {
-        self.login.has_session_at(&self.endpoint(&peer.address))
-    }
-
-    /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed.
+    /// Returns this node's entry in the member list of `peer`, or `None` if it is not listed. Fails if
+    /// the peer has users.
     pub async fn peer_view(&self, peer: &Peer) -> Result<Option<PeerView>, Error> {
         let path = "/api/v1/cluster/peers";
         let response = self
-            .send(Method::GET, &peer.address, path)
+            .send_anonymous(Method::GET, &peer.address, path)
             .await?
             .require_success()?;
         let list = response.json()?;

@@ -12,6 +12,7 @@ use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
+use crate::adapter::Adapter;
 
 const NOW: u64 = 1_000_000;
 const REFUSED: Result<(), DataError> = Err(DataError::LoginRefused);
@@ -20,6 +21,8 @@ const REFUSED: Result<(), DataError> = Err(DataError::LoginRefused);
 struct Behavior {
     password: &'static str,
     failed_logins: u32,
+    /// The path of each request, and whether it had an `Authorization` header.
+    requests: Vec<(String, bool)>,
     /// Responses that precede the normal ones, last first.
     interruptions: Vec<(u16, Value)>,
     timestamps: Vec<u64>,
@@ -29,6 +32,7 @@ struct Behavior {
 
 impl Behavior {
     fn respond(&mut self, path: &str, body: &Value, has_token: bool) -> (u16, Value) {
+        self.requests.push((path.to_owned(), has_token));
         match (self.interruptions.pop(), path) {
             (Some(response), _) => response,
             (_, "/api/v1/auth/login") if body["password"] == self.password => {
@@ -216,20 +220,37 @@ async fn file_may_change_before_the_servers_password() {
 }
 
 #[tokio::test]
-async fn peer_gets_a_login_once_and_none_that_is_refused_locally() {
-    let (stub, other) = (Stub::start("local").await, Stub::start("other").await);
-    let peers = [Peer {
+async fn peer_receives_no_login_and_no_token() {
+    // The peer would accept this host's password.
+    let (local, other) = (Stub::start("shared").await, Stub::start("shared").await);
+    let peer = Peer {
         name: "n2".to_owned(),
         address: other.address(),
-    }];
-    for (password, failed_logins) in [("old", 0), ("local", 1)] {
-        let aegis = stub.client(password);
-        assert_eq!(log_in(&aegis).await.is_ok(), password == "local");
-        for _ in 0..3 {
-            aegis.drain(&peers).await.unwrap();
-        }
-        assert_eq!(other.behavior().failed_logins, failed_logins);
-    }
+    };
+    let aegis = local.client("shared");
+    assert_eq!(log_in(&aegis).await, Ok(()));
+
+    let counter = count::RowCounter::new(&aegis, &peer.address);
+    let why = counter.list().await.unwrap_err();
+    assert!(why.to_string().contains("anonymous requests"), "{why}");
+    let stored = BTreeMap::from([("t".to_owned(), 1)]);
+    assert_eq!(counter.count(&stored).await["t"], Err(why));
+
+    let adapter = Adapter::Aegis(aegis);
+    adapter.drain(std::slice::from_ref(&peer)).await.unwrap();
+    let healthy = json!({ "status": "healthy", "version": "0.3.0" });
+    other.behavior().interruptions.push((200, healthy));
+    assert_eq!(adapter.ask_peer(&peer).await, None);
+
+    let paths = [
+        "/api/v1/tables",
+        "/api/v1/query",
+        "/api/v1/admin/nodes/n1/drain",
+        "/health",
+        "/api/v1/cluster/peers",
+    ];
+    let anonymous = paths.map(|path| (path.to_owned(), false));
+    assert_eq!(other.behavior().requests, anonymous);
 }
 
 #[tokio::test]

@@ -1,5 +1,5 @@
-//! Sends a request to an Aegis server: adds the session's token, and waits while the server limits
-//! the rate.
+//! Sends a request to an Aegis server: adds the session's token if it is the local one, and waits
+//! while the server limits the rate.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ const PEER_PAUSES_MAX: u32 = 10;
 pub struct Endpoint {
     client: Client,
     origin: String,
-    /// The server's address, unless it is the local one.
-    pub peer: Option<String>,
+    /// Requests to another node's server are anonymous.
+    pub is_peer: bool,
     /// How often a request is repeated after a 429.
     pub pauses_max: u32,
 }
@@ -62,7 +62,7 @@ impl Aegis {
         Endpoint {
             client: self.client_for(address).clone(),
             origin: self.url(address, ""),
-            peer: is_peer.then(|| address.to_owned()),
+            is_peer,
             pauses_max: if is_peer {
                 PEER_PAUSES_MAX
             } else {
@@ -81,13 +81,17 @@ impl Aegis {
         }
     }
 
-    pub(super) async fn send(
+    /// Sends a request without a token, and reads the whole response. A server with users responds
+    /// with 401. Its shield does not count that as a failed login, so the request may be repeated.
+    pub(super) async fn send_anonymous(
         &self,
         method: Method,
         address: &str,
         path: &str,
     ) -> Result<BufferedResponse, Error> {
-        self.send_with(method, address, path, |it| it).await
+        let endpoint = self.endpoint(address);
+        let response = endpoint.send(&method, path, |it| it).await?;
+        request::read(response, &endpoint.url(path)).await
     }
 
     /// Sends a request, after letting the closure customize it, and reads the whole response.
@@ -103,7 +107,8 @@ impl Aegis {
         request::read(response.await?, &endpoint.url(path)).await
     }
 
-    /// Logs in first if credentials are configured, and once more if the token is rejected.
+    /// Logs in first if credentials are configured, and once more if the token is rejected. A
+    /// request to a peer stays anonymous.
     pub(super) async fn send_logged_in(
         &self,
         endpoint: &Endpoint,
@@ -122,7 +127,7 @@ impl Aegis {
                         matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
                     // A missing route needs no login on any server.
                     if status != StatusCode::NOT_FOUND
-                        && self.login.note_anonymous_access(endpoint, !is_denied)
+                        && self.login.note_anonymous_access(!is_denied)
                     {
                         continue;
                     }

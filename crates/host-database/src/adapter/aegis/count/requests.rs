@@ -149,7 +149,7 @@ impl Aegis {
         let response = self
             .send_logged_in(&endpoint, method, path, customize)
             .await?;
-        if endpoint.peer.is_none() {
+        if !endpoint.is_peer {
             self.own_statements.record(path, response.status());
         }
         if response.status().is_success() {

@@ -49,7 +49,7 @@ impl Aegis {
     pub async fn statement_counters(&self, may_log_in: bool) -> Result<Counters, Unread> {
         let mut endpoint = self.endpoint(&self.settings.address);
         endpoint.pauses_max = 0;
-        if !may_log_in && self.login.has_credentials() && !self.login.has_session_at(&endpoint) {
+        if !may_log_in && self.login.has_credentials() && !self.login.has_session() {
             return Err(Unread::NoResponse);
         }
         let read = async {

@@ -1,4 +1,7 @@
-//! Logs in to the local server and its peers, and keeps their sessions.
+//! Logs in to the local server, and keeps its session.
+//!
+//! A peer never gets a login or a token. Without TLS, either would cross the network in plain text,
+//! and with TLS, the peer's host would still learn this host's password.
 //!
 //! The login follows its file (R14). `refusals` limits the failed attempts, and `trial` chooses the
 //! login for a server on a scratch copy.
@@ -6,7 +9,6 @@
 pub(super) mod refusals;
 mod trial;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -25,7 +27,7 @@ use crate::adapter::{Error, request};
 
 const LOGIN_PATH: &str = "/api/v1/auth/login";
 
-/// The credentials and sessions of one client. Clones share them.
+/// The credentials and the session of one client. Clones share them.
 #[derive(Debug, Clone)]
 pub(super) struct Login(Arc<Mutex<State>>);
 
@@ -37,8 +39,6 @@ struct State {
     /// The logins of a trial, which replace the configured one.
     trial: Option<Vec<Credentials>>,
     local: Arc<Session>,
-    /// By address. Each node has its own users and tokens.
-    peers: BTreeMap<String, Arc<Session>>,
 }
 
 #[derive(Debug, Default)]
@@ -82,9 +82,9 @@ impl Login {
 
     /// Records whether a server that has refused the login needs none. Returns true, and allows the
     /// login again, if the server has gained its first user since.
-    pub(crate) fn note_anonymous_access(&self, endpoint: &Endpoint, is_served: bool) -> bool {
+    pub(crate) fn note_anonymous_access(&self, is_served: bool) -> bool {
         let mut state = self.0.locked();
-        let session = state.session(endpoint);
+        let session = state.local.clone();
         let has_gained_users =
             session.has_no_users.swap(is_served, Ordering::Relaxed) && !is_served;
         for login in state.candidates().iter().filter(|_| has_gained_users) {
@@ -128,8 +128,8 @@ impl Login {
         !self.0.locked().candidates().is_empty()
     }
 
-    pub(crate) fn has_session_at(&self, endpoint: &Endpoint) -> bool {
-        let session = self.0.locked().session(endpoint);
+    pub(crate) fn has_session(&self) -> bool {
+        let session = self.0.locked().local.clone();
         session.token.locked().is_some()
     }
 
@@ -145,17 +145,17 @@ impl Login {
         }
     }
 
-    /// Returns the token for a request, or `None` without credentials. Logs in if there is no
-    /// session, or if the server has `rejected` its token.
+    /// Returns the token for a request, or `None` for a peer or without credentials. Logs in if there
+    /// is no session, or if the server has `rejected` its token.
     pub(crate) async fn token(
         &self,
         endpoint: &Endpoint,
         rejected: Option<&Secret>,
     ) -> Result<Option<Secret>, Error> {
-        if !self.has_credentials() {
+        if endpoint.is_peer || !self.has_credentials() {
             return Ok(None);
         }
-        let session = self.0.locked().session(endpoint);
+        let session = self.0.locked().local.clone();
         let attempt = session.attempt.clone().lock_owned().await;
         session
             .token
@@ -181,18 +181,12 @@ impl Login {
     /// Logs in with the file's credentials or, if they are refused, with those that last worked.
     async fn log_in(&self, endpoint: &Endpoint, refusals: &Refusals) -> Result<Secret, Error> {
         let mut candidates = self.0.locked().candidates();
-        if endpoint.peer.is_some() {
-            let local = self.0.locked().local.clone();
-            candidates.retain(|it| local.refusals.allows(it));
-        }
         let mut status = 401;
         while let Some(index) = candidates.iter().position(|it| refusals.allows(it)) {
             let credentials = candidates.remove(index);
             match request_token(endpoint, &credentials).await {
                 Ok(token) => {
-                    if endpoint.peer.is_none() {
-                        self.0.locked().confirm(credentials);
-                    }
+                    self.0.locked().confirm(credentials);
                     return Ok(token);
                 }
                 Err(Error::LoginRefused {
@@ -247,13 +241,6 @@ impl State {
     fn confirm(&mut self, credentials: Credentials) {
         if let (None, Some(configured)) = (&self.trial, &mut self.configured) {
             configured.confirm(credentials);
-        }
-    }
-
-    fn session(&mut self, endpoint: &Endpoint) -> Arc<Session> {
-        match &endpoint.peer {
-            Some(address) => self.peers.entry(address.clone()).or_default().clone(),
-            None => self.local.clone(),
         }
     }
 }

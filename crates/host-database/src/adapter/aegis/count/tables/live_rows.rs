@@ -41,7 +41,8 @@ impl<'a> RowCounter<'a> {
 
     /// Returns each table's stored rows, which include deleted ones. It takes one cheap request.
     pub async fn list(&self) -> Result<Items, DataError> {
-        self.aegis.count_at(self.address, SQL).await
+        let stored = self.aegis.count_at(self.address, SQL).await;
+        stored.map_err(|why| self.explain(why))
     }
 
     /// Counts the live rows of tables that `list` has returned.
@@ -107,12 +108,24 @@ impl<'a> RowCounter<'a> {
         endpoint.pauses_max = 0;
         let query = json!({ "sql": sql, "database": DEFAULT_DATABASE });
         let sent = self.aegis.stream_from(endpoint, QUERY_PATH, Some(&query));
-        let response = sent.await.map_err(|it| self.aegis.unknown_for_route(it))?;
+        let response = sent
+            .await
+            .map_err(|it| self.explain(self.aegis.unknown_for_route(it)))?;
         let add = |counts: &mut Vec<u64>, [number]: [usize; 1]| {
             if let Some(count) = counts.get_mut(number) {
                 *count += 1;
             }
         };
         json_stream::fold(response, "rows", vec![0; numbers], add).await
+    }
+
+    /// Keeps a peer's refusal from being blamed on this host's login, which no peer receives.
+    fn explain(&self, why: DataError) -> DataError {
+        if why.is_login() && self.address != self.aegis.address() {
+            let detail =
+                "the peer refuses anonymous requests, and a host logs in only to its own database";
+            return bad_response(detail.to_owned());
+        }
+        why
     }
 }
