@@ -126,7 +126,7 @@ async fn upgrade_in_running_plan_reports_no_loss() {
         aegis.cluster.restart_daemon(&name).await;
     }
     run_until_success(&aegis, "n1", &["plan", "list"]).await;
-    let watched = run_cli(&aegis.cluster, "n1", &["watch", "1"]).await;
+    let watched = run_cli(&aegis.cluster, "n1", &["watch", "p-1"]).await;
     assert_output(&watched, 0, &[&format!("n1, n2, n3 on {NEW}")]);
     // An unacknowledged loss would fail this check.
     run_until_success(&aegis, "n1", &["status", "--check"]).await;

@@ -147,7 +147,8 @@ async fn state_of_the_largest_cluster_is_upgraded() {
 /// Starts the cluster's first plan, and waits until it is updating a node.
 async fn begin_roll(cluster: &Cluster) {
     let (release, url) = cluster.publish_healthy("1.1.0", "1.1.0").await;
-    let body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
+    let mut body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
+    body["strategy"]["allow_downtime"] = (cluster.hosts.len() == 1).into();
     cluster.api.start_plan(&body, "roll").await.unwrap();
     let is_updating = async || {
         let nodes = cluster.get("/nodes").await;
