@@ -61,7 +61,7 @@ pub async fn rollback_node(
 ///
 /// Returns the daemon's error if it rejects the rollback, such as `unknown_plan` or
 /// `nothing_to_roll_back`. Returns `plan_failed`, `plan_rolled_back`, `plan_cancelled` or
-/// `plan_paused` if the rollback plan does not complete.
+/// `plan_paused` if the rollback plan does not complete, and `plan_lost_data` if it completes with a loss.
 pub async fn rollback_nodes(
     orchestrator: &UpdateOrchestrator,
     plan_id: &str,

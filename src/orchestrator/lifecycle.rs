@@ -200,7 +200,7 @@ impl UpdateOrchestrator {
     /// # Errors
     ///
     /// Returns `plan_failed`, `plan_rolled_back`, `plan_cancelled` or `plan_paused` if the plan does
-    /// not complete, and `wrong_status` if it has not started.
+    /// not complete, `plan_lost_data` if it completes with a loss, and `wrong_status` if it has not started.
     pub async fn wait_for_plan(&self, id: &str) -> Result<(), Error> {
         let client = self.connection.client()?;
         // A wrong address or ID must fail at once.

@@ -152,7 +152,8 @@ impl UpdateOrchestrator {
     /// # Errors
     ///
     /// Returns the daemon's error if the plan cannot start. Returns `plan_failed`,
-    /// `plan_rolled_back`, `plan_cancelled` or `plan_paused` if it starts but does not complete.
+    /// `plan_rolled_back`, `plan_cancelled` or `plan_paused` if it starts but does not complete, and
+    /// `plan_lost_data` if it completes with a loss that no operator has accepted or acknowledged.
     pub async fn execute_plan(&self, id: &str) -> Result<(), Error> {
         let client = self.client()?;
         let body = Execute {

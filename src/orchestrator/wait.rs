@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aegis_updates_api::client::{self, Client};
-use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::outcome::PlanOutcome;
 use aegis_updates_api::plans::PlanResponse;
 use tokio::time::{Instant, sleep};
 
@@ -14,30 +14,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long every member may be unavailable. It covers the reboot of a host.
 const OUTAGE_MAX: Duration = Duration::from_secs(300);
 
-/// Polls a plan that is known to exist until it ends or pauses. Succeeds only if it completes.
+/// Polls a plan that is known to exist until it ends or pauses. Succeeds only if it completes
+/// without a loss.
 pub(super) async fn wait_for_completion(client: &Client, id: &str) -> Result<(), Error> {
     loop {
         let PlanResponse { plan, stale_ms } = read(client, id).await?;
-        let failure = match plan.status {
-            PlanStatus::Completed => return Ok(()),
+        let failure = match plan.outcome {
+            PlanOutcome::Completed => return Ok(()),
             // A member without a leader may have missed the plan's start or resumption.
-            PlanStatus::Pending | PlanStatus::Paused if stale_ms.is_some() => None,
-            PlanStatus::Pending => {
+            PlanOutcome::NotStarted | PlanOutcome::Paused if stale_ms.is_some() => None,
+            PlanOutcome::NotStarted => {
                 let detail = format!("plan {id} has not started; call `execute_plan`");
                 return Err(Error::new("wrong_status", detail));
             }
-            PlanStatus::InProgress | PlanStatus::RollingBack => None,
-            PlanStatus::Paused if plan.cancelling => None,
-            PlanStatus::Paused => Some("plan_paused"),
-            PlanStatus::Failed => Some("plan_failed"),
-            PlanStatus::RolledBack => Some("plan_rolled_back"),
-            PlanStatus::Cancelled => Some("plan_cancelled"),
+            PlanOutcome::Running | PlanOutcome::Drained => None,
+            PlanOutcome::Paused => Some("plan_paused"),
+            PlanOutcome::CompletedWithLoss => Some("plan_lost_data"),
+            PlanOutcome::Failed | PlanOutcome::NeedsOperator => Some("plan_failed"),
+            PlanOutcome::RolledBack | PlanOutcome::RolledBackWithLoss => Some("plan_rolled_back"),
+            PlanOutcome::Cancelled => Some("plan_cancelled"),
         };
         if let Some(code) = failure {
-            let detail = plan
-                .detail
-                .as_deref()
-                .unwrap_or("no reason was recorded; see the journal");
+            let losses = plan.describe_losses();
+            let mut detail = Vec::from_iter(plan.detail.into_iter().chain(losses)).join("; ");
+            if detail.is_empty() {
+                detail += "no reason was recorded; see the journal";
+            }
             let detail = remedies::name_options(format!("plan {id}: {detail}"));
             return Err(Error::new(code, detail));
         }

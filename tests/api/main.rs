@@ -28,6 +28,7 @@ mod listeners;
 mod member_rejections;
 mod node_data;
 mod operations;
+mod outcomes;
 mod replacement;
 mod request_errors;
 mod rollback;

@@ -70,6 +70,8 @@ apply_edit_by_hand() {
     as_aegis 'pm2 jlist' | jq -e 'any(.pm2_env.max_restarts == 11)'
 }
 
+has_ended_with_loss() { aegis-updates plan list -o json | jq -e '.plans[0].outcome | endswith("_with_loss")'; }
+
 # Waits for the latest plan, and returns its exit code. If it pauses, types the first remedy in `status` that accepts no loss.
 finish_plan() {
     local code remedy id
@@ -80,6 +82,7 @@ finish_plan() {
         code=0
         timeout 150 aegis-updates watch "$id" || code=$?
         ((code == 13)) || break
+        if has_ended_with_loss; then break; fi
         aegis-updates status | tee status.log
         remedy=$(grep -oP 'aegis-updates (plan resume|node retry|rollback)[^`]*$' status.log | grep -m 1 -ve --accept-loss) || break
         echo remedy >> advice

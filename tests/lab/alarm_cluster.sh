@@ -97,10 +97,10 @@ freeze_and_empty_vault() {
     truncate --no-create -s 0 "/opt/$HOSTNAME/data/vault/vault.dat"
 }
 
-# Waits for the plan's end. If a loss pauses it, the operator acknowledges that loss and resumes the plan.
+# Waits for the plan's end. The operator acknowledges each loss, and resumes the plan if it is paused.
 follow_plan() {
     local code
-    for _ in 1 2 3; do
+    for _ in 1 2 3 4; do
         code=0
         within 60 aegis-updates plan list
         timeout 150 aegis-updates watch p-1 || code=$?
@@ -110,7 +110,7 @@ follow_plan() {
         aegis-updates status
         aegis-updates status -o json | jq -c '.nodes[] | {node, model: .losses[].model}' >> dismissed
         acknowledge_losses
-        aegis-updates --yes plan resume
+        if aegis-updates plan list -o json | jq -e '.plans[0].outcome == "paused"'; then aegis-updates --yes plan resume --detach; fi
     done
     return "$code"
 }

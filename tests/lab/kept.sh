@@ -235,7 +235,9 @@ until_so 20 has_tried
 only_db3 || fail "the new release runs beside the old one: $(pids)"
 for i in $HOSTS; do on "$i" test -e /opt/aegis/marked || fail "the hook did not run on db$i"; done
 on 3 bash -c 'touch /run/go; pkill -CONT -x aegis-server || true'
-on 1 aegis-updates watch | tail -n 3
+code=0
+on 1 aegis-updates watch | tail -n 3 || code=$?
+((code == (tables_status == 200 ? 13 : 0))) || fail "the hard fork exited with $code"
 if [ "$tables_status" = 200 ]; then
     # The power cut killed the write listener of db2. The host reports that possible loss once the plan has ended.
     reports_loss() { on 1 aegis-updates status | grep 'node acknowledge-loss db2'; }

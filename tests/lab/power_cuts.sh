@@ -82,7 +82,8 @@ recover() { # SCENARIO
     echo "the plan's exit code is $code"
     # The plan must not hang, and a requested rollback must complete. Any other may fail or ask for an operator.
     ((code != 124))
-    if [ "$1" = rollback ]; then ((code == 0)); fi
+    # The power cut leaves a gap in the replicated writes, which is a possible loss.
+    if [ "$1" = rollback ]; then ((code == 0)) || has_ended_with_loss; fi
     # The deleted keys can be restored only at the cost of the newer ones. That must not cost a document.
     if [[ $1 == automatic-rollback && $code == 13 ]] && remedy=$(grep -m 1 -oP 'aegis-updates rollback \S+ --accept-loss keys(?= --accept-loss-on|$)' status.log); then
         type_command "$remedy"

@@ -26,6 +26,7 @@ pub mod journal;
 pub mod member;
 pub mod node_ref;
 pub mod nodes;
+pub mod outcome;
 pub mod plan;
 pub mod plans;
 pub mod policies;

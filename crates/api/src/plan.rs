@@ -21,13 +21,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_cluster::advice::attention::check_pending_plan;
 use aegis_updates_cluster::advice::message::MessageParts;
-use aegis_updates_cluster::state_machine::approvals;
 use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::{approvals, plan_losses};
 use aegis_updates_model::base::address::redact_url;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId, SnapshotId};
+use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::plans::approval::{maintenance_statement, statement};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::cost::Cost;
@@ -41,6 +43,8 @@ use aegis_updates_model::plans::{plan, progress, version};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::nodes::Hosts;
+use crate::outcome::PlanOutcome;
 use crate::timestamp::rfc3339;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -55,6 +59,9 @@ pub struct Plan {
     pub status: PlanStatus,
     /// The status of each node. See `nodes` for details.
     pub node_statuses: BTreeMap<NodeName, NodeStatus>,
+    pub outcome: PlanOutcome,
+    /// The unaccepted and unacknowledged losses of each node that lost data in this plan.
+    pub losses: BTreeMap<NodeName, Vec<LostData>>,
     pub kind: Kind,
     pub nodes: Vec<PlanNode>,
     /// The requested nodes. Null means every node that is registered when the plan is executed.
@@ -203,7 +210,19 @@ impl NoReturn {
 }
 
 impl Plan {
+    /// Like `with_hosts`, without the losses that the hosts have yet to report.
     pub fn from_state(plan: &plan::Plan, state: &State) -> Self {
+        Self::with_hosts(plan, state, &Hosts::new())
+    }
+
+    /// Read `hosts` before `state`. A loss moves from the first to the second, and could otherwise be
+    /// in neither.
+    pub fn with_hosts(plan: &plan::Plan, state: &State, hosts: &Hosts) -> Self {
+        let losses = plan_losses::unacknowledged(state, plan, |name| {
+            let sample = hosts.get(name).and_then(|host| host.sample.as_ref());
+            let pending = sample.map(|it| it.remarks.data.pending_losses.as_slice());
+            pending.unwrap_or_default()
+        });
         let release = plan.release.as_ref();
         let nodes: Vec<_> = plan
             .nodes
@@ -235,6 +254,8 @@ impl Plan {
             created_at: rfc3339(plan.created_wall_ms),
             status: PlanStatus::from(&plan.status),
             node_statuses: node_statuses(plan, state, &nodes),
+            outcome: PlanOutcome::of(plan, state.run_ms(), !losses.is_empty()),
+            losses,
             kind: plan.kind,
             nodes,
             asked_nodes: plan.requested_nodes.clone(),
@@ -303,11 +324,22 @@ impl Plan {
     /// Returns true if this is a drain whose node is out of rotation and not yet due back. The plan
     /// stays active during the maintenance, so callers wait for this instead of for its end.
     pub fn is_drained(&self) -> bool {
-        let mut nodes = self.nodes.iter();
-        let has_time_left = self
-            .returns_in_ms
-            .is_some_and(|remaining_ms| remaining_ms > 0);
-        has_time_left && nodes.all(|node| node.status == NodeStatus::Drained)
+        self.outcome == PlanOutcome::Drained
+    }
+
+    /// Describes the plan's losses and how to acknowledge them, if it has any.
+    pub fn describe_losses(&self) -> Option<String> {
+        let (first, losses) = self.losses.first_key_value()?;
+        let losses = Vec::from_iter(losses.iter().map(ToString::to_string)).join("; ");
+        let others = Vec::from_iter(self.losses.keys().skip(1).map(NodeName::as_str));
+        let others = match others.is_empty() {
+            true => String::new(),
+            false => format!(". Do the same for {}", format_names(&others)),
+        };
+        Some(format!(
+            "a loss of data was reported on {first}: {losses}. Repair or review it (see \
+             docs/runbooks/missing-data.md), then run `aegis-updates node acknowledge-loss {first}`{others}"
+        ))
     }
 }
 

@@ -2,7 +2,7 @@
 //! code and a suggested remedy.
 //!
 //! A plan is an update, restart, drain or rollback that runs in the cluster. A command that follows
-//! a plan derives its exit code from the plan's status.
+//! a plan derives its exit code from the plan's outcome.
 
 pub use crate::exit_code::Exit;
 use std::fmt;
@@ -27,7 +27,7 @@ Exit codes:
   10  The plan failed
   11  The update was rolled back
   12  The plan was cancelled
-  13  The plan is paused or not started, or a node needs an operator
+  13  The plan is paused or not started, a node needs an operator, or data was lost
   70  The daemon's storage failed, or is in a newer format
   78  The configuration is invalid, a port is in use, or `doctor` found a problem";
 
@@ -162,26 +162,32 @@ impl fmt::Display for Failure {
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_api::outcome::PlanOutcome;
     use aegis_updates_api::plan::PlanStatus;
 
     use super::*;
 
     #[test]
     fn rollback_is_success_only_if_requested() {
-        // `false`: no node needs an operator.
-        let exit_for = |status, expected| Exit::from_status(status, false, expected);
-        let (update, rollback) = (PlanStatus::Completed, PlanStatus::RolledBack);
-        assert_eq!(exit_for(PlanStatus::Completed, update), Exit::Reached);
-        assert_eq!(exit_for(PlanStatus::RolledBack, update), Exit::RolledBack);
-        assert_eq!(exit_for(PlanStatus::RolledBack, rollback), Exit::Reached);
-        assert_eq!(exit_for(PlanStatus::Failed, rollback), Exit::PlanFailed);
-        assert_eq!(exit_for(PlanStatus::Cancelled, update), Exit::Cancelled);
-        let cancelled = PlanStatus::Cancelled;
-        assert_eq!(exit_for(cancelled, cancelled), Exit::Reached);
-        assert_eq!(exit_for(PlanStatus::Paused, update), Exit::NeedsOperator);
-        assert_eq!(exit_for(PlanStatus::InProgress, update), Exit::StillRunning);
-        let stuck = Exit::from_status(PlanStatus::Failed, true, update);
-        assert_eq!(stuck, Exit::NeedsOperator);
+        let requests = [
+            PlanStatus::Completed,
+            PlanStatus::RolledBack,
+            PlanStatus::Cancelled,
+        ];
+        for (outcome, codes) in [
+            (PlanOutcome::Completed, [0, 0, 0]),
+            (PlanOutcome::CompletedWithLoss, [13, 13, 13]),
+            (PlanOutcome::RolledBack, [11, 0, 11]),
+            (PlanOutcome::RolledBackWithLoss, [11, 13, 11]),
+            (PlanOutcome::Cancelled, [12, 12, 0]),
+            (PlanOutcome::Failed, [10, 10, 10]),
+            (PlanOutcome::NeedsOperator, [13, 13, 13]),
+            (PlanOutcome::Paused, [13, 13, 13]),
+            (PlanOutcome::Running, [6, 6, 6]),
+        ] {
+            let exits = requests.map(|expected| Exit::of_outcome(outcome, expected) as u8);
+            assert_eq!(exits, codes, "{outcome:?}");
+        }
     }
 
     #[test]

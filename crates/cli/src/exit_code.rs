@@ -2,7 +2,8 @@
 
 use std::process::ExitCode;
 
-use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
+use aegis_updates_api::outcome::PlanOutcome;
+use aegis_updates_api::plan::PlanStatus;
 
 /// The process's exit code. Scripts depend on the numbers, which `HELP` documents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,7 +27,7 @@ pub enum Exit {
     /// The caller requested an update, but it was rolled back.
     RolledBack = 11,
     Cancelled = 12,
-    /// The plan is paused or not started, or a node needs an operator.
+    /// The plan is paused or not started, a node needs an operator, or data was lost.
     NeedsOperator = 13,
     Storage = 70,
     Configuration = 78,
@@ -59,39 +60,22 @@ impl Exit {
         }
     }
 
-    /// Returns the exit code for a plan's current state. `expected` is the final status that the
-    /// caller requested, which counts as success.
-    pub fn of_plan(plan: &Plan, expected: PlanStatus) -> Self {
-        // A plan that is being cancelled ends without an operator, even if it is paused or keeps a
-        // node drained.
-        if plan.cancelling && plan.ended_at.is_none() {
-            return Self::StillRunning;
-        }
-        // A drain plan stays active for as long as the maintenance lasts, so the command succeeds
-        // once the node is out of rotation.
-        if plan.is_drained() {
-            return Self::Reached;
-        }
-        let mut nodes = plan.node_statuses.values();
-        let needs_operator = nodes.any(|node| *node == NodeStatus::NeedsOperator);
-        Self::from_status(plan.status, needs_operator, expected)
-    }
-
-    pub(crate) fn from_status(
-        status: PlanStatus,
-        needs_operator: bool,
-        expected: PlanStatus,
-    ) -> Self {
-        match status {
-            _ if status == expected => Self::Reached,
-            PlanStatus::Completed => Self::Reached,
-            PlanStatus::RolledBack => Self::RolledBack,
-            PlanStatus::Cancelled => Self::Cancelled,
-            PlanStatus::Failed if !needs_operator => Self::PlanFailed,
-            PlanStatus::Failed | PlanStatus::Paused => Self::NeedsOperator,
-            PlanStatus::Pending | PlanStatus::InProgress | PlanStatus::RollingBack => {
-                Self::StillRunning
-            }
+    /// Returns the exit code for a plan's outcome. `expected` is the final status that the caller
+    /// requested, which counts as success.
+    pub(crate) const fn of_outcome(outcome: PlanOutcome, expected: PlanStatus) -> Self {
+        match (outcome, expected) {
+            (PlanOutcome::Completed | PlanOutcome::Drained, _)
+            | (PlanOutcome::RolledBack, PlanStatus::RolledBack)
+            | (PlanOutcome::Cancelled, PlanStatus::Cancelled) => Self::Reached,
+            (PlanOutcome::NotStarted | PlanOutcome::Running, _) => Self::StillRunning,
+            (
+                PlanOutcome::Paused | PlanOutcome::NeedsOperator | PlanOutcome::CompletedWithLoss,
+                _,
+            )
+            | (PlanOutcome::RolledBackWithLoss, PlanStatus::RolledBack) => Self::NeedsOperator,
+            (PlanOutcome::RolledBack | PlanOutcome::RolledBackWithLoss, _) => Self::RolledBack,
+            (PlanOutcome::Failed, _) => Self::PlanFailed,
+            (PlanOutcome::Cancelled, _) => Self::Cancelled,
         }
     }
 }

@@ -78,6 +78,15 @@ pub fn upgrade(state: &mut State) {
             progress.outlook = progress.outlook.or_else(|| outlook(progress));
         }
     }
+    // Versions 1 to 7 did not store the plan of a loss. An active plan must not hide one of its own.
+    let with_losses = state.nodes.values().filter(|node| !node.losses.is_empty());
+    let names = Vec::from_iter(with_losses.map(|node| node.name.clone()));
+    for name in names {
+        let plan = state.active_plan_of(&name).map(|plan| plan.id);
+        if let Some(node) = state.nodes.get_mut(&name) {
+            node.lost_in.extend(plan);
+        }
+    }
 }
 
 /// Recovers the outlook, which versions 1 to 4 did not store, from a node's failure and its notes.
@@ -137,6 +146,7 @@ fn finding_kind(text: &str) -> FindingKind {
 #[cfg(test)]
 mod tests {
     use aegis_updates_model::base::failure::Class;
+    use aegis_updates_model::data::status::{LossCause, LostData};
     use aegis_updates_model::plans::strategy::Strategy;
 
     use super::*;
@@ -217,6 +227,15 @@ mod tests {
         });
         assert_eq!(progress.data_kinds, [FindingKind::Detail]);
         assert_eq!(progress.outlook, Some(Outlook::FallsBack));
+    }
+
+    #[test]
+    fn stored_loss_counts_against_the_active_plan() {
+        let mut cluster = TestCluster::rolling(3, Strategy::default());
+        cluster.node(2).losses = vec![LostData::new("vault", None, LossCause::Restart)];
+        upgrade(&mut cluster.state);
+        assert_eq!(cluster.node(2).lost_in, [PLAN].into());
+        assert!(cluster.node(3).lost_in.is_empty());
     }
 
     #[test]

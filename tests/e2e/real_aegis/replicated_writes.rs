@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use super::node::Node;
 use super::traffic::Model;
 use super::{AegisCluster, NEW, prebuilt_server};
-use crate::data_loss::{ROLLED_BACK, assert_output};
+use crate::data_loss::{NEEDS_OPERATOR, ROLLED_BACK, assert_output};
 use crate::quorum_loss::wait_for_ready_status;
 use crate::rounds::data::processes::{database, signal};
 
@@ -95,7 +95,7 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
-async fn rejected_replay_is_reported_by_the_command_and_does_not_fail_the_plan() {
+async fn rejected_replay_completes_the_plan_with_a_loss() {
     // The crash keeps the database down for the write.
     let mut aegis = restart_until_crash("stop.after").await;
     let body = r#"{"sql":"INSERT INTO absent VALUES (1)"}"#;
@@ -109,7 +109,8 @@ async fn rejected_replay_is_reported_by_the_command_and_does_not_fail_the_plan()
     aegis.cluster.start_daemon("n2").unwrap();
 
     let ended = run_cli(&aegis.cluster, "n1", &["watch", "p-1", "-o", "json"]).await;
-    assert_output(&ended, 0, &["warning: n2", "lost data: 1 replicated write"]);
+    let phrases = ["reported on n2: 1 replicated write", "completed_with_loss"];
+    assert_output(&ended, NEEDS_OPERATOR, &phrases);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use aegis_updates_api::plans::PlanWriteResponse;
 use aegis_updates_model::base::ids::PlanId;
 use serde_json::{Value, json};
 
@@ -37,7 +36,7 @@ impl Api {
     }
 }
 
-fn plan_id(response: Value) -> Result<PlanId, Error> {
-    let response: PlanWriteResponse = api::parse(response)?;
-    Ok(response.plan.id())
+/// Reads only the ID, because the upgrade tests also start plans on released builds.
+fn plan_id(mut response: Value) -> Result<PlanId, Error> {
+    api::parse(response["plan"]["id"].take())
 }

@@ -161,6 +161,8 @@ async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String
         created_at: _,
         status: _,
         node_statuses: _,
+        outcome: _,
+        losses: _,
         nodes: _,
         revision: _,
         creator: _,

@@ -72,7 +72,9 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         }));
     }
     let cost = &plan.cost;
-    let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
+    // A rollback recovers no lost data, so it must not appear to be the remedy.
+    let can_be_undone =
+        plan.kind == Kind::Update && plan.point_of_no_return.is_none() && plan.losses.is_empty();
     if plan.status == PlanStatus::Completed && can_be_undone && cost.max_out_of_rotation > 0 {
         let flags = crate::options::data_policy::rollback_flags(plan);
         lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));

@@ -7,19 +7,19 @@
 //! A journal record holds one `Fact`, such as a change of a node's status. `json_events` prints the
 //! records to stdout as JSON lines instead of showing progress.
 
-use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::pin::pin;
 use std::time::Duration;
 
 use aegis_updates_api::client::Error;
 use aegis_updates_api::journal::{Event, JournalCursor, Record};
+use aegis_updates_api::outcome::PlanOutcome;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::Summary;
 use aegis_updates_cluster::advice::wait::Wait;
 use aegis_updates_cluster::advice::wait_reasons::{
-    DATA_LOSS_PENDING, DATA_LOST, OUT_OF_ROTATION, ROLLBACK_FAILED,
+    DATA_LOSS_PENDING, OUT_OF_ROTATION, ROLLBACK_FAILED,
 };
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::duration::format_duration;
@@ -28,6 +28,7 @@ use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::released_text::split_log;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
+use serde_json::json;
 use sse_stream::{Sse, SseByteStream};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -38,7 +39,7 @@ use crate::exit::{Exit, Failure};
 use crate::globals::Format;
 use crate::output::repeats::Repeats;
 use crate::output::term::{erase, note, remark};
-use crate::output::{plan, records, status};
+use crate::output::{plan, records, report, status, term};
 use crate::session::{CommandResult, Session};
 use crate::{journal_pages, output};
 
@@ -135,10 +136,11 @@ async fn run(
         }
         outcome = follow(session, id, printer) => {
             let plan_response = outcome?;
+            let exit = Exit::of_outcome(plan_response.plan.outcome, expected);
             let is_table = !json_events && session.globals.output == Format::Table;
             if is_table && findings::awaits_review(&plan_response.plan) {
                 findings::print_pause(&plan_response.plan);
-                return Ok(Exit::of_plan(&plan_response.plan, expected));
+                return Ok(exit);
             }
             let (summary, ()) = tokio::join!(
                 settled_summary(session, &plan_response.plan, deadline),
@@ -150,15 +152,13 @@ async fn run(
             if !is_table && let Some(text) = receipt::pause_outlook(&plan_response.plan, summary.as_ref()) {
                 note!("{text}");
             }
-            if json_events {
-                return Ok(Exit::of_plan(&plan_response.plan, expected));
-            }
-            if session.globals.output == Format::Table {
+            if is_table {
                 output::line(&receipt::receipt(&plan_response.plan, summary.as_ref()).join("\n"));
-            } else {
+            } else if !json_events {
                 plan::print_response(session, &plan_response);
             }
-            Ok(Exit::of_plan(&plan_response.plan, expected))
+            report_losses(&plan_response.plan, exit);
+            Ok(exit)
         }
         () = timed_out => {
             note!("timed out; the plan is still running. To reattach, run `aegis-updates watch {id}`");
@@ -254,15 +254,17 @@ impl Screen {
     }
 }
 
-/// Warns once of each of the plan's nodes that has a loss. A loss does not fail the release, so neither
-/// the exit code nor the plan's JSON shows it.
-fn warn_of_losses(plan: &Plan, summary: &Summary, warned: &mut BTreeSet<Option<String>>) {
-    for wait in summary.waits.iter().filter(|wait| concerns(wait, plan)) {
-        if [DATA_LOST, DATA_LOSS_PENDING].contains(&wait.code.as_str())
-            && warned.insert(wait.subject.clone())
-        {
-            remark(&format!("warning: {}", wait.detail));
-        }
+/// Prints the plan's losses, as the command's error if they alone keep it from succeeding.
+fn report_losses(plan: &Plan, exit: Exit) {
+    let Some(text) = plan.describe_losses() else {
+        return;
+    };
+    let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
+    if is_done && exit == Exit::NeedsOperator {
+        report::record_error(json!({ "error": term::sanitize(&text), "code": "plan_lost_data" }));
+        note!("error: {text}");
+    } else {
+        note!("warning: {text}");
     }
 }
 
@@ -286,13 +288,8 @@ async fn settled_summary(
     // Tokio's handler stays installed, so Ctrl-C would otherwise be ignored.
     let mut interrupt = pin!(tokio::signal::ctrl_c());
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
-    let mut warned = BTreeSet::new();
     loop {
-        let Ok(summary) = session.client.summary().await else {
-            remark("warning: cannot check whether a node lost data. Run `aegis-updates status`");
-            return None;
-        };
-        warn_of_losses(plan, &summary, &mut warned);
+        let summary: Summary = session.client.summary().await.ok()?;
         let is_behind = summary.waits.iter().any(|wait| {
             concerns(wait, plan)
                 && match wait.code.as_str() {
@@ -353,7 +350,7 @@ async fn read_events(
 
 /// Returns whether the plan is still making progress without an operator.
 fn is_running(plan: &Plan) -> bool {
-    Exit::of_plan(plan, PlanStatus::Completed) == Exit::StillRunning
+    matches!(plan.outcome, PlanOutcome::NotStarted | PlanOutcome::Running)
 }
 
 /// Returns whether the plan has ended or waits for an operator. Returns `false` if it cannot be

@@ -16,6 +16,7 @@ use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
 
 use super::apply::Context;
+use super::plan_losses;
 use super::refusal::Refusal;
 use super::state::State;
 use super::transitions::{pause_for_alarm, pause_plan};
@@ -99,7 +100,12 @@ pub(crate) fn record_loss(
         model: loss.model.chars().take(MODEL_NAME_MAX).collect(),
         ..*loss
     };
-    let losses = &mut state.node_mut(name)?.losses;
+    let mut lost_in = state.node(name)?.lost_in.clone();
+    lost_in.retain(|id| state.plans.contains_key(id));
+    lost_in.extend(plan_losses::plan_of(state, name, &loss));
+    let row = state.node_mut(name)?;
+    row.lost_in = lost_in;
+    let losses = &mut row.losses;
     let is_same = |other: &&mut LostData| other.model == loss.model && other.cause == loss.cause;
     if let Some(earlier) = losses.iter_mut().find(is_same) {
         let counts = earlier.records.zip(loss.records);

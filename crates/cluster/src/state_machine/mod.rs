@@ -34,6 +34,7 @@ pub mod no_return;
 pub(crate) mod permits;
 pub mod persistence;
 pub(crate) mod plan_expiry;
+pub mod plan_losses;
 mod plan_row;
 pub mod plan_start;
 pub mod preconditions;

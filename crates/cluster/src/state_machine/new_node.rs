@@ -65,6 +65,7 @@ pub(crate) fn insert_node(
         cutover: None,
         marked_down: None,
         losses: Vec::new(),
+        lost_in: Default::default(),
     };
     removed_nodes::restore_node(state, &mut node);
     state.nodes.insert(node);

@@ -2,7 +2,7 @@
 //!
 //! The row tracks the node's intent, the permits that its host holds, and its slot.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +67,9 @@ pub struct Node {
     /// The losses that no operator has accepted or acknowledged, one per model and cause.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub losses: Vec<LostData>,
+    /// The plans in which those losses happened.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost_in: BTreeSet<PlanId>,
 }
 
 /// An operator's statement that a host is down until further notice.

@@ -161,6 +161,7 @@ function hasStoppedEarly({ status, turned_for: cause, nodes }) {
 
 /** @param {Plan} plan */
 function statusBadge(plan) {
+  if (plan.outcome.endsWith("_with_loss")) return span(`${STATUSES[plan.status][0]} with a loss`, "badge bad");
   const [label, tone] = hasStoppedEarly(plan) ? ["Stopped", "warn"] : STATUSES[plan.status] ?? [plan.status, ""];
   return span(label, `badge ${tone}`);
 }

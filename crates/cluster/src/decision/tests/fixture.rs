@@ -270,6 +270,7 @@ fn node(number: u64) -> Node {
         cutover: None,
         marked_down: None,
         losses: Vec::new(),
+        lost_in: BTreeSet::new(),
     }
 }
 

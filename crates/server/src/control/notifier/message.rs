@@ -1,5 +1,7 @@
 //! Builds the notification for a journal record, and its Slack and Alertmanager forms.
 
+use aegis_updates_api::nodes::Hosts;
+use aegis_updates_api::outcome::PlanOutcome;
 use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_cluster::advice::wait_reasons::describe_plan;
 use aegis_updates_cluster::journal::fact::Fact;
@@ -164,6 +166,19 @@ fn describe_impact(state: &State, plan: &Plan) -> Option<String> {
 }
 
 impl Message {
+    /// Turns the notification of a plan that has completed with a loss into an alert.
+    pub fn with_outcome(mut self, state: &State, hosts: &Hosts) -> Self {
+        let plan = self.plan.and_then(|id| state.plans.get(&id));
+        let plan = plan.filter(|_| self.event == "plan_completed");
+        let plan = plan.map(|it| aegis_updates_api::plan::Plan::with_hosts(it, state, hosts));
+        if let Some(plan) = plan.filter(|it| it.outcome == PlanOutcome::CompletedWithLoss) {
+            self.event = "plan_lost_data";
+            self.text += " with a loss of data";
+            self.cause = plan.describe_losses();
+        }
+        self
+    }
+
     /// Returns the body for a Slack incoming webhook.
     pub fn to_slack(&self) -> Value {
         let text = format!("*{}*: {}\nNext: `{}`", self.cluster, self.text, self.help);

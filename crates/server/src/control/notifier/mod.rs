@@ -27,7 +27,7 @@ pub(crate) use self::message::{Message, message};
 pub(crate) use self::receiver::NotifyConfig;
 use self::receiver::Receiver;
 use super::member_service::MemberService;
-use super::service::{JournalCursor, StateService as _, StatusService as _};
+use super::service::{HostService as _, JournalCursor, StateService as _, StatusService as _};
 
 /// How often the journal is checked for new records.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -152,6 +152,8 @@ impl Notifier<'_> {
         records.retain(|record| record.index <= state.head.applied);
         for record in &records {
             if let Some(message) = message(&state, record) {
+                let hosts = self.service.hosts().await;
+                let message = message.with_outcome(&self.service.replica().state(), &hosts);
                 if !self.deliver_with_retries(receiver, &message).await {
                     return;
                 }

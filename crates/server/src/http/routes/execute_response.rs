@@ -1,10 +1,10 @@
 //! The response of `POST /execute`.
 //!
 //! Scripts written for the Aegis database's built-in updater read its `success`, `message` and
-//! `error` fields. So a request that waited reports `success: false` unless the plan completed,
-//! even though the HTTP status is 200.
+//! `error` fields. So a request that waited reports `success: false` unless the plan completed
+//! without a loss, even though the HTTP status is 200.
 
-use aegis_updates_api::plan::PlanStatus;
+use aegis_updates_api::outcome::PlanOutcome;
 use aegis_updates_api::plans::{PlanIdOnly, PlanRef, PlanWriteResponse};
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
@@ -23,7 +23,7 @@ pub(crate) struct ExecuteResponse {
 #[derive(Serialize, ToSchema)]
 #[schema(as = Executed)]
 struct ExecuteResponseBody {
-    /// With `wait`, false if the plan ended or paused without completing.
+    /// With `wait`, false if the plan ended or paused, and its `outcome` is not `completed`.
     success: bool,
     message: String,
     /// Null unless `success` is false.
@@ -40,17 +40,15 @@ impl Respond for ExecuteResponse {
         let PlanWriteResponse { plan } = self.write_response;
         let (message, has_failed) = match &plan {
             PlanRef::Whole(plan) => {
-                let detail = plan.detail.as_ref().map(|detail| format!(": {detail}"));
-                let message = format!(
-                    "plan {} is {:?}{}",
-                    plan.id,
-                    plan.status,
-                    detail.unwrap_or_default()
-                );
-                (
-                    message,
-                    self.has_waited && plan.status != PlanStatus::Completed,
-                )
+                let details = plan
+                    .detail
+                    .clone()
+                    .into_iter()
+                    .chain(plan.describe_losses());
+                let detail = String::from_iter(details.map(|it| format!(": {it}")));
+                let message = format!("plan {} is {:?}{detail}", plan.id, plan.status);
+                let has_succeeded = plan.outcome == PlanOutcome::Completed;
+                (message, self.has_waited && !has_succeeded)
             }
             // The plan was started, but could not be read back.
             PlanRef::Named(PlanIdOnly { id }) => (

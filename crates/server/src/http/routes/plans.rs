@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use aegis_updates_api::member::{HostView, StateRead};
+use aegis_updates_api::nodes::Hosts;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
     CreatePlan, DryRunOutcome, DryRunResponse, Explanation, PlanNodes, PlanResponse, Plans, Preview,
@@ -99,7 +100,7 @@ pub(crate) async fn list(call: Call) -> Result<Plans, Problem> {
     let limit = call.query.limit()?;
     let cursor: Option<PlanId> = call.query.parsed("cursor", Kind::MalformedPlanId)?;
     let status = call.query.text("status").map(status).transpose()?;
-    let state_read = call.read().await?;
+    let (state_read, hosts) = add_hosts(&call, call.read().await?).await?;
     let is_selected = |plan: &&plan::Plan| {
         cursor.is_none_or(|cursor| plan.id < cursor)
             && status.is_none_or(|status| status == PlanStatus::from(&plan.status))
@@ -108,7 +109,7 @@ pub(crate) async fn list(call: Call) -> Result<Plans, Problem> {
     let page: Vec<_> = plans
         .by_ref()
         .take(limit)
-        .map(|plan| Plan::from_state(plan, &state_read.state))
+        .map(|plan| Plan::with_hosts(plan, &state_read.state, &hosts))
         .collect();
     let has_more = plans.next().is_some();
     Ok(Plans {
@@ -116,6 +117,16 @@ pub(crate) async fn list(call: Call) -> Result<Plans, Problem> {
         plans: page,
         stale_ms: state_read.stale_ms,
     })
+}
+
+/// Adds the hosts' health samples to a linearizable read, and repeats the read as `Plan::with_hosts`
+/// requires. A local read does not contact the leader.
+async fn add_hosts(call: &Call, state_read: StateRead) -> Result<(StateRead, Hosts), Problem> {
+    if state_read.stale_ms.is_some() {
+        return Ok((state_read, Hosts::new()));
+    }
+    let hosts = call.api.core.hosts().await;
+    Ok((call.read().await?, hosts))
 }
 
 fn status(text: &str) -> Result<PlanStatus, Problem> {
@@ -129,9 +140,15 @@ fn status(text: &str) -> Result<PlanStatus, Problem> {
 pub(crate) async fn show(call: Call) -> Result<WithEtag<PlanResponse>, Problem> {
     let id = call.plan()?;
     let state_read = call.read().await?;
+    // Clients poll an active plan, whose outcome does not depend on the hosts.
+    let has_ended = state_read.state.plan(id)?.status.is_final();
+    let (state_read, hosts) = match has_ended {
+        true => add_hosts(&call, state_read).await?,
+        false => (state_read, Hosts::new()),
+    };
     let plan = state_read.state.plan(id)?;
     let body = PlanResponse {
-        plan: Plan::from_state(plan, &state_read.state),
+        plan: Plan::with_hosts(plan, &state_read.state, &hosts),
         stale_ms: state_read.stale_ms,
     };
     let revision = plan.revision;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
-use aegis_updates_api::nodes::{NodeVersion, Versions};
+use aegis_updates_api::nodes::{Hosts, NodeVersion, Versions};
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Execute, PlanIdOnly, PlanRef, PlanWriteResponse};
 use aegis_updates_cluster::state_machine::commands::{ExecutePlan, UpdateMetadata};
@@ -97,10 +97,15 @@ async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteRespon
         Some(limit) => wait_until_settled(&call, plan, limit).await?,
         None => false,
     };
+    // The wait may have outlasted the deadline of `Call::hosts`.
+    let hosts = match is_settled {
+        true => call.api.core.hosts().await,
+        false => Hosts::new(),
+    };
     Ok(Created {
         is_new: reply != Reply::Unchanged && !is_settled,
         body: ExecuteResponse {
-            write_response: read_back_plan(&call, plan).await,
+            write_response: read_back_with(&call, plan, &hosts).await,
             has_waited: is_settled,
         },
     })
@@ -109,12 +114,14 @@ async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteRespon
 /// Reads a plan back after a committed write. If that fails, returns only the plan's ID, because
 /// the write itself has succeeded.
 pub(crate) async fn read_back_plan(call: &Call, id: PlanId) -> PlanWriteResponse {
+    read_back_with(call, id, &Hosts::new()).await
+}
+
+async fn read_back_with(call: &Call, id: PlanId, hosts: &Hosts) -> PlanWriteResponse {
     let full_plan = call.read_back().await.ok().and_then(|(state_read, _)| {
         let plan = state_read.state.plans.get(&id)?;
-        Some(PlanRef::Whole(Box::new(Plan::from_state(
-            plan,
-            &state_read.state,
-        ))))
+        let plan = Plan::with_hosts(plan, &state_read.state, hosts);
+        Some(PlanRef::Whole(Box::new(plan)))
     });
     let plan = full_plan.unwrap_or(PlanRef::Named(PlanIdOnly { id }));
     PlanWriteResponse { plan }

@@ -24,7 +24,9 @@ impl Apply for AcknowledgeLoss {
         if state.node(&self.node)?.losses.is_empty() {
             return Ok(Reply::Unchanged);
         }
-        let losses = std::mem::take(&mut state.node_mut(&self.node)?.losses);
+        let row = state.node_mut(&self.node)?;
+        row.lost_in.clear();
+        let losses = std::mem::take(&mut row.losses);
         let node = self.node.clone();
         context.facts.push(Fact::LossAcknowledged { node, losses });
         Ok(Reply::Done)
