@@ -5,6 +5,7 @@ use std::time::Duration;
 use aegis_updates_api::client::{self, Client};
 use aegis_updates_api::outcome::PlanOutcome;
 use aegis_updates_api::plans::PlanResponse;
+use aegis_updates_model::plans::review::Risk;
 use tokio::time::{Instant, sleep};
 
 use super::Error;
@@ -28,6 +29,11 @@ pub(super) async fn wait_for_completion(client: &Client, id: &str) -> Result<(),
                 return Err(Error::new("wrong_status", detail));
             }
             PlanOutcome::Running | PlanOutcome::Drained => None,
+            PlanOutcome::Paused if !plan.paused_for.is_empty() => {
+                let why = Risk::describe(&plan.paused_for);
+                let detail = format!("plan {id}: {why}; to continue anyway, call `resume_plan`");
+                return Err(Error::new("plan_paused", detail));
+            }
             PlanOutcome::Paused => Some("plan_paused"),
             PlanOutcome::CompletedWithLoss => Some("plan_lost_data"),
             PlanOutcome::Failed | PlanOutcome::NeedsOperator => Some("plan_failed"),

@@ -58,6 +58,13 @@ async fn roll(cluster: &Cluster, version: &str, fault: &str, flags: &[&str]) -> 
     stage::roll(cluster, "n1", &Recipe::faulty(version, fault), flags).await
 }
 
+/// Rolls out a release whose documents the running one cannot read, and accepts that risk.
+async fn roll_format_change(cluster: &Cluster, version: &str) {
+    let paused = roll(cluster, version, "compresses-documents", &[]).await;
+    assert_output(&paused, NEEDS_OPERATOR, &["a rollback would lose data"]);
+    assert_output(&run_cli(cluster, "n1", &["plan", "resume"]).await, 0, &[]);
+}
+
 /// Asserts the exit code, and that the output has these phrases regardless of line breaks.
 #[track_caller]
 pub fn assert_output(output: &Output, code: i32, phrases: &[&str]) {
@@ -208,11 +215,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     let cluster = cluster().await;
     // The new release changes the documents' format, so a rollback must restore the old copy. That
     // would discard the edit on n2.
-    assert_output(
-        &roll(&cluster, "1.1.0", "compresses-documents", &[]).await,
-        0,
-        &[],
-    );
+    roll_format_change(&cluster, "1.1.0").await;
     let edited = read_documents(&cluster)[1].replace("b\n", "edited\n");
     fs::write(&document_paths(&cluster)[1], &edited).unwrap();
 
@@ -271,11 +274,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         0,
         &["c-2", "replaced"],
     );
-    assert_output(
-        &roll(&cluster, "1.2.0", "compresses-documents", &[]).await,
-        0,
-        &[],
-    );
+    roll_format_change(&cluster, "1.2.0").await;
     let restore = [
         "restart",
         "--nodes",

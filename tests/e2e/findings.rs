@@ -120,21 +120,20 @@ async fn findings_come_before_the_first_drain() {
     assert_output(
         &status,
         0,
-        &["found that requests would fail or a rollback would lose data"],
+        &["found that a rollback would lose data", "plan resume p-3"],
     );
     let rehearsals = count(&cluster, "rehearse");
     converse(&cluster, &one_node, &[(QUESTION, "y\n")], 0).await;
     assert_eq!(count(&cluster, "rehearse"), rehearsals);
     assert!(rehearsals > 0 && count(&cluster, "drain") > 0);
 
+    // `--yes` skips only the confirmation.
     let scripted = run_cli(&cluster, "n1", &roll(&["1.1.0", "--yes", "--nodes", "n3"])).await;
-    assert_output(&scripted, 0, &[LOSS]);
-    let progress = String::from_utf8_lossy(&scripted.stderr);
-    let (before, _) = progress.split_once("Data on n3").unwrap();
-    assert!(
-        progress.contains("draining") && !before.contains("draining"),
-        "{progress}"
-    );
+    let command = "aegis-updates plan resume p-4";
+    assert_output(&scripted, NEEDS_OPERATOR, &[LOSS, command]);
+    assert!(!String::from_utf8_lossy(&scripted.stderr).contains("draining"));
+    let typed = Vec::from_iter(command.split(' ').skip(1));
+    assert_output(&run_cli(&cluster, "n1", &typed).await, 0, &["draining"]);
 
     let again = run_cli(&cluster, "n1", &["roll", "1.1.0", "--yes", "--nodes", "n3"]).await;
     assert_output(&again, 0, &["nothing to do", "--url URL"]);

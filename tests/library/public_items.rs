@@ -73,7 +73,7 @@ mod orchestrator {
         options.deadlines.soak = Some(Duration::ZERO);
         // The manual promises every option of `POST /plan`, under the same name.
         fields!(options =>
-            binary_url sha256 archive_sha256 nodes scope labels ttl allow_drift accept_loss skip_rehearsal review
+            binary_url sha256 archive_sha256 nodes scope labels ttl allow_drift accept_loss skip_rehearsal
             back_up_data irreversible snapshot restore_copy max_unavailable min_available order window hard_fork hooks
             on_unreachable on_quorum_loss on_handoff_failure unreachable_after progress_deadline rollback_deadline
             rollback_notice

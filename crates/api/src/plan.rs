@@ -37,6 +37,7 @@ use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::{Progress, Step};
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::spec::{Binary, Kind, Release};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::{plan, progress, version};
@@ -84,6 +85,8 @@ pub struct Plan {
     // The direction in which a paused plan was running, and whether a loss of quorum paused it.
     pub paused_from: Option<Direction>,
     pub quorum_lost: bool,
+    /// The risks for which the plan is paused. Resuming it accepts them.
+    pub paused_for: Vec<Risk>,
     pub cancelling: bool,
     /// Whether each node's data directory is copied before the new release starts.
     pub back_up_data: bool,
@@ -270,6 +273,7 @@ impl Plan {
             takes_back: plan.rolls_back,
             paused_from,
             quorum_lost,
+            paused_for: plan.paused_for(),
             cancelling: plan.cancelling,
             back_up_data: plan.backs_up_data(),
             data_policy: plan.data.clone(),

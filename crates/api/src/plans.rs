@@ -83,10 +83,6 @@ pub struct CreatePlan {
     /// End the plan after the rehearsal. It is then `Cancelled`, or `Failed` if data would be lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearse_only: bool,
-    /// Pause before the first node if the rehearsal finds that requests would fail or that a rollback
-    /// would lose data.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub review: bool,
     /// Restore the models in `accept_loss` from this data-directory copy. Requires a restart of
     /// exactly one node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,10 +174,6 @@ pub struct RollBack {
     /// Skip the rehearsal of the binary on a copy of the data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_rehearsal: bool,
-    /// For a plan that has ended, pause before the first node if the rehearsal finds that requests
-    /// would fail.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub review: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -290,7 +282,6 @@ impl CreatePlan {
             accept_loss: Vec::new(),
             skip_rehearsal: false,
             rehearse_only: false,
-            review: false,
             restore_copy: None,
             nodes: None,
             scope: None,

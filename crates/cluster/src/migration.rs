@@ -5,9 +5,11 @@
 
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::version::Cluster;
-use aegis_updates_model::plans::findings::FindingKind;
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
+use aegis_updates_model::plans::plan::{self, Plan};
 use aegis_updates_model::plans::progress::{Progress, Status};
+use aegis_updates_model::plans::review::{REVIEW_PAUSE, Review, Risk};
 use serde::{Deserialize, Serialize};
 
 use crate::state_machine::persistence::HEAD_KEY;
@@ -77,6 +79,7 @@ pub fn upgrade(state: &mut State) {
             progress.data_kinds.extend(kinds);
             progress.outlook = progress.outlook.or_else(|| outlook(progress));
         }
+        add_reviews(plan);
     }
     // Versions 1 to 7 did not store the plan of a loss. An active plan must not hide one of its own.
     let with_losses = state.nodes.values().filter(|node| !node.losses.is_empty());
@@ -87,6 +90,44 @@ pub fn upgrade(state: &mut State) {
             node.lost_in.extend(plan);
         }
     }
+}
+
+/// Recovers the reviews of a plan that is being rehearsed, or is paused for its review. Versions 1 to 7
+/// stored one state for all risks, and only if the caller had requested a review.
+fn add_reviews(plan: &mut Plan) {
+    let is_paused = matches!(plan.status, plan::Status::Paused { .. });
+    let review = if is_paused && plan.detail.as_deref() == Some(REVIEW_PAUSE) {
+        Review::Open
+    } else if plan.status.is_active() && !plan.all_staged() {
+        Review::Due
+    } else {
+        return;
+    };
+    let notes = plan.nodes.values().flat_map(|node| &node.data_notes);
+    for risk in Vec::from_iter(notes.filter_map(|text| risk_of(text))) {
+        plan.reviews.entry(risk).or_insert(review);
+    }
+}
+
+/// Marks the findings for which a host of an earlier version requested a review, by setting `pause` in
+/// its report. Returns whether there are any.
+pub(crate) fn convert_review_request(findings: &mut [NodeFinding]) -> bool {
+    for finding in findings.iter_mut() {
+        if let Some(risk) = risk_of(&finding.text) {
+            finding.kind = FindingKind::NeedsReview { risk };
+        }
+    }
+    findings.iter().any(|it| it.kind.risk().is_some())
+}
+
+/// Recovers the risk that a note describes. A long note was stored without its end.
+fn risk_of(text: &str) -> Option<Risk> {
+    let starts = [
+        ("the old binary cannot read all that", Risk::RollbackLoss),
+        ("the old binary does not start on", Risk::RollbackLoss),
+    ];
+    let found = starts.into_iter().find(|it| text.starts_with(it.0));
+    found.map(|(_, risk)| risk)
 }
 
 /// Recovers the outlook, which versions 1 to 4 did not store, from a node's failure and its notes.
@@ -147,6 +188,7 @@ fn finding_kind(text: &str) -> FindingKind {
 mod tests {
     use aegis_updates_model::base::failure::Class;
     use aegis_updates_model::data::status::{LossCause, LostData};
+    use aegis_updates_model::fleet::observation::Report;
     use aegis_updates_model::plans::strategy::Strategy;
 
     use super::*;
@@ -236,6 +278,33 @@ mod tests {
         upgrade(&mut cluster.state);
         assert_eq!(cluster.node(2).lost_in, [PLAN].into());
         assert!(cluster.node(3).lost_in.is_empty());
+    }
+
+    const UNREADABLE: &str = "the old binary does not start on the new one's data, so a rollback would lose later changes to that data";
+
+    #[test]
+    fn stored_finding_is_reviewed_unless_the_plan_has_gone_on() {
+        let upgraded = |mut cluster: TestCluster| {
+            cluster.progress(2).data_notes = vec![UNREADABLE.to_owned()];
+            upgrade(&mut cluster.state);
+            cluster.plan().reviews.get(&Risk::RollbackLoss).copied()
+        };
+        let staging = TestCluster::staging(3, Strategy::default());
+        assert_eq!(upgraded(staging), Some(Review::Due));
+        let mut staged = TestCluster::rolling(3, Strategy::default());
+        assert_eq!(upgraded(staged.fork()), None);
+        staged.plan().pause(false).unwrap();
+        staged.plan().detail = Some(REVIEW_PAUSE.to_owned());
+        assert_eq!(upgraded(staged), Some(Review::Open));
+    }
+
+    #[test]
+    fn earlier_request_for_a_review_is_not_a_full_write_store() {
+        let mut cluster = TestCluster::staging(3, Strategy::default());
+        let report = Report::data(vec![NodeFinding::notice(UNREADABLE)], true);
+        cluster.report(2, report).unwrap();
+        assert_eq!(cluster.status(), plan::Status::InProgress);
+        assert_eq!(cluster.plan().reviews[&Risk::RollbackLoss], Review::Due);
     }
 
     #[test]

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 use crate::base::text::{LOG_END, LOG_SEPARATOR, LOG_START};
-use crate::plans::data_policy::REVIEW_PAUSE;
+use crate::plans::review::REVIEW_PAUSE;
 
 /// The stored reason for skipping a node that is marked down. It serves as a code: the leader
 /// includes only such a node in a rollback again when its host returns.

@@ -66,8 +66,6 @@ pub struct PlanOptions {
     pub skip_rehearsal: bool,
     /// Ends the plan after the rehearsal: as `Cancelled` if it passes, and otherwise as `Failed`.
     pub rehearse_only: bool,
-    /// Pauses before the first node if the rehearsal finds that requests would fail or a rollback would lose data.
-    pub review: bool,
     /// Copies each data directory before the update, and restores the copy in a rollback.
     pub back_up_data: bool,
     /// Declares that the release changes the data irreversibly.

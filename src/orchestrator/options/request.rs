@@ -41,7 +41,6 @@ impl PlanOptions {
             accept_loss: self.accept_loss.clone(),
             skip_rehearsal: self.skip_rehearsal,
             rehearse_only: self.rehearse_only,
-            review: self.review,
             restore_copy: restore_copy.map_err(|why| invalid("restore_copy", why))?,
         })
     }

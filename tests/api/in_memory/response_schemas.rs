@@ -213,7 +213,6 @@ impl SchemaValidator<'_> {
                 && ![
                     "accept_loss_on",
                     "restore_copy",
-                    "review",
                     "snapshot_approvals",
                     "told_parts",
                 ]

@@ -173,6 +173,7 @@ async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String
         ended_at: _,
         paused_from: _,
         quorum_lost: _,
+        paused_for: _,
         cancelling: _,
         epoch_fence: _,
         snapshot: _,

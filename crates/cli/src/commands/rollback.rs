@@ -25,7 +25,6 @@ use tokio::time::{Instant, sleep};
 
 use super::rollback_prompt::{Prompt, ask};
 use crate::exit::{Exit, Failure};
-use crate::follow::review::review;
 use crate::follow::watch;
 use crate::options::data_policy::RollbackDataArgs;
 use crate::output::term::note;
@@ -122,8 +121,7 @@ async fn rollback(
                     return Ok(Exit::Reached);
                 }
                 let id = rollback_plan.to_string();
-                let exit = watch::watch(session, &id, PlanStatus::RolledBack).await?;
-                return review(session, &id, exit, PlanStatus::RolledBack).await;
+                return watch::watch(session, &id, PlanStatus::RolledBack).await;
             }
             let id = update.plan.to_string();
             let response: Option<PlanResponse> = session.client.plan(&id).await.ok();
@@ -305,22 +303,12 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
     let (mut last_reason, mut retried) = (String::new(), false);
     let was_active = is_active(session, id).await;
     loop {
-        // If the plan has ended, the response contains a new plan that performs the rollback.
-        let mut rollback_id = String::new();
-        let expected_status = |response: &PlanWriteResponse| {
-            rollback_id = response.plan.id().to_string();
-            PlanStatus::RolledBack
-        };
         // The first request has used the key from `--idempotency-key`.
         let key = session.globals.idempotency_key.clone();
         let key = key.map(|key| if retried { key + "-remaining" } else { key });
         let request = session.client.roll_back_plan_keyed(id, body, key);
-        let outcome = match watch::post_and_watch(session, request, expected_status).await {
-            Ok(exit) if body.review => {
-                review(session, &rollback_id, exit, PlanStatus::RolledBack).await
-            }
-            outcome => outcome,
-        };
+        // If the plan has ended, the response contains a new plan that performs the rollback.
+        let outcome = watch::post_and_watch(session, request, |_| PlanStatus::RolledBack).await;
         // The rollback of an active plan omits nodes that were skipped. A second request, after the
         // plan has ended, includes them.
         if matches!(outcome, Ok(Exit::PlanFailed | Exit::Reached)) {

@@ -42,8 +42,7 @@ pub(super) struct Prompt<'a> {
 
 impl Prompt<'_> {
     /// Prints the warnings and asks the question. If the rollback is certain to fail, reports that
-    /// instead, and returns the exit code with which it would have ended. Requests a review if the
-    /// operator can give one.
+    /// instead, and returns the exit code with which it would have ended.
     pub(crate) async fn confirm(
         &self,
         session: &Session,
@@ -54,7 +53,6 @@ impl Prompt<'_> {
             return Ok(None);
         }
         let is_interactive = confirm::is_interactive(session);
-        request.review = is_interactive && self.can_wait() && !request.skip_rehearsal;
         if let Some(preview) = self.preview_restart(session, request).await {
             let can_refuse = is_interactive && self.can_wait();
             if can_refuse && let Some(obstacle) = StagingObstacle::find_firewall(&preview) {

@@ -3,18 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock, PoisonError};
 
-use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode, PlanStatus};
+use aegis_updates_api::outcome::PlanOutcome;
+use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode};
 use aegis_updates_api::plans::PlanResponse;
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::ids::PlanId;
-use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::spec::Kind;
 
 use super::totals;
 use crate::exit::Failure;
 use crate::output;
-use crate::output::term::{self, remark};
+use crate::output::term::{self, note, remark};
 use crate::session::Session;
 
 /// Each plan's nodes as they were when this command printed their findings.
@@ -72,10 +73,11 @@ pub(super) fn was_shown(plan: PlanId, node: &PlanNode, finding: &NodeFinding) ->
         && earlier.any(|it| it.data_notes.contains(&finding.text))
 }
 
+/// Returns whether the plan is paused for a review, and has changed no node yet.
 pub(super) fn awaits_review(plan: &Plan) -> bool {
-    plan.status == PlanStatus::Paused
-        && !plan.cancelling
-        && plan.detail.as_deref() == Some(REVIEW_PAUSE)
+    plan.outcome == PlanOutcome::Paused
+        && !plan.paused_for.is_empty()
+        && plan.cost.max_out_of_rotation == 0
 }
 
 /// Prints the report of a plan that awaits its review.
@@ -83,12 +85,18 @@ pub(super) fn print_pause(plan: &Plan) {
     if let Some(text) = take(plan) {
         remark(&text);
     }
-    let id = plan.id;
-    output::line(&format!(
-        "{id} is paused before its first node, so that you can review the rehearsal's findings."
-    ));
+    let (id, why) = (plan.id, Risk::describe(&plan.paused_for));
+    output::line(&format!("{id} is paused before its first node: {why}."));
     output::line(&format!("    to continue:  aegis-updates plan resume {id}"));
     output::line(&format!("    to cancel:    aegis-updates plan cancel {id}"));
+}
+
+/// Explains a pause for a review to a caller whose standard output is a document.
+pub(super) fn note_pause(plan: &Plan) {
+    if plan.outcome == PlanOutcome::Paused && !plan.paused_for.is_empty() {
+        let (id, why) = (plan.id, Risk::describe(&plan.paused_for));
+        note!("{id} is paused: {why}. To continue, run `aegis-updates plan resume {id}`");
+    }
 }
 
 pub(super) async fn fetch(session: &Session, id: &str) -> Result<Plan, Failure> {

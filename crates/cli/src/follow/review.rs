@@ -1,13 +1,11 @@
-//! Asks whether to continue a plan if its rehearsal found that requests would fail or that a
-//! rollback would lose data.
+//! Asks an operator in a terminal whether to continue a plan that is paused for a review.
 //!
-//! The cluster pauses the plan for that question, so it survives a closed terminal and a change of
-//! leader. A plan with nothing to decide never waits for the CLI.
+//! The cluster pauses the plan for every caller, so the question survives a closed terminal and a change
+//! of leader. It only saves typing `plan resume` or `plan cancel`.
 
 use std::io::{Write as _, stderr, stdin};
 
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_model::plans::spec::Kind;
 use tokio::sync::oneshot;
 
@@ -18,25 +16,9 @@ use crate::exit::Exit;
 use crate::output::term::{note, remark};
 use crate::session::{CommandResult, Session};
 
-/// Returns whether this plan can pause for a question after its rehearsal.
-pub(crate) fn can_review(session: &Session, body: &CreatePlan) -> bool {
-    is_interactive(session) && body.kind != Kind::Drain && !body.skip_rehearsal
-}
-
 /// Follows a plan to its end, and asks the operator if it pauses for a review.
 pub(crate) async fn watch_and_review(session: &Session, id: &str) -> CommandResult {
     let exit = watch::watch(session, id, PlanStatus::Completed).await?;
-    review(session, id, exit, PlanStatus::Completed).await
-}
-
-/// If the plan that was followed until `exit` awaits its review, asks the operator and follows it to
-/// its end. `expected` is the final status that counts as success.
-pub(crate) async fn review(
-    session: &Session,
-    id: &str,
-    exit: Exit,
-    expected: PlanStatus,
-) -> CommandResult {
     if exit != Exit::NeedsOperator || !is_interactive(session) {
         return Ok(exit);
     }
@@ -63,15 +45,14 @@ pub(crate) async fn review(
     } else {
         note!("your reply was not applied, because {id} was resumed or ended in the meantime");
     }
-    watch::watch(session, id, expected).await
+    watch::watch(session, id, PlanStatus::Completed).await
 }
 
 /// Returns the operator's decision, or `None` after Ctrl-C or the end of the input.
 async fn ask(kind: Kind) -> Option<bool> {
     let verb = match kind {
         Kind::Restart => "Restart",
-        Kind::Rollback => "Roll back",
-        Kind::Update | Kind::Drain => "Roll",
+        _ => "Roll",
     };
     let reply = async {
         let (sender, receiver) = oneshot::channel();

@@ -146,6 +146,9 @@ async fn run(
                 settled_summary(session, &plan_response.plan, deadline),
                 saved_lists::await_restored(session, &plan_response.plan),
             );
+            if !is_table {
+                findings::note_pause(&plan_response.plan);
+            }
             if !is_table && let Some(text) = receipt::still_out(&plan_response.plan, summary.as_ref()) {
                 note!("{text}");
             }

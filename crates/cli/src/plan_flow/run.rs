@@ -83,7 +83,6 @@ pub(crate) async fn run_plan(
         output::print_for_programs(session.globals.output, &preview);
         return Ok(Exit::Reached);
     }
-    body.review = !detach && review::can_review(session, &body);
     let nodes = preview
         .waves
         .iter()

@@ -8,10 +8,10 @@ use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_model::base::quorum_math::majority;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::ClusterView;
-use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::{Direction, Plan, Status as PlanStatus};
 use aegis_updates_model::plans::progress::Status;
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_model::released_text::explain_code;
 
@@ -24,6 +24,10 @@ use crate::state_machine::statements;
 
 /// Returns the wait for a paused plan, with the commands that would help.
 pub(crate) fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
+    let risks = plan.paused_for();
+    if !risks.is_empty() && !plan.cancelling && plan.nodes.values().all(|it| !it.permitted) {
+        return review_wait(plan, &risks);
+    }
     let has_spare_node = has_one_to_spare(state, view, plan);
     let as_unreachable = |node: &Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);
@@ -66,6 +70,19 @@ pub(crate) fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
             .is_some_and(|release| state.quarantine.contains_key(&release.sha256)),
     };
     build_wait(plan, &obstacles)
+}
+
+/// Returns the wait for a review before the first node, when there is nothing to roll back.
+fn review_wait(plan: &Plan, risks: &[Risk]) -> Wait {
+    let why = Risk::describe(risks);
+    let detail = format!("{} is paused: {why}", describe_plan(plan));
+    Wait::needs_operator("paused", &plan.id, detail)
+        .help(
+            "to see the findings",
+            format!("aegis-updates plan show {}", plan.id),
+        )
+        .suggest("to continue anyway", resume(plan))
+        .suggest("to leave every node unchanged", Remedy::Cancel(plan.id))
 }
 
 fn is_unreachable(view: &ClusterView, name: &NodeName) -> bool {
@@ -133,14 +150,7 @@ struct UnreachableNode {
 fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = wait_reasons::plan_detail(plan);
-    let why = match why.as_deref() {
-        // Only the rehearsal of an update tries a rollback.
-        Some(REVIEW_PAUSE) if plan.is_update() => {
-            "the rehearsal found that requests would fail or a rollback would lose data".to_owned()
-        }
-        Some(REVIEW_PAUSE) => "the rehearsal found that requests would fail".to_owned(),
-        why => explain_code(why.unwrap_or("an operator paused it")),
-    };
+    let why = explain_code(why.as_deref().unwrap_or("an operator paused it"));
     let mut detail = format!("{} is paused: {why}", describe_plan(plan));
     if let Some((node, judgement)) = statements::unreviewed(plan)
         .next()

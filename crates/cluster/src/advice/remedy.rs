@@ -36,6 +36,7 @@ pub(crate) enum Remedy {
         plan: PlanId,
         is_forward: bool,
     },
+    Cancel(PlanId),
     RetryNode(NodeName),
     RemoveNode(NodeName),
     /// Acts on the unit of a node's daemon. Without a node, the suggestion's text selects them.
@@ -56,6 +57,10 @@ impl Remedy {
             command: self.to_string(),
             resumes: match self {
                 Self::Resume { plan, .. } => Some(plan),
+                _ => None,
+            },
+            cancels: match self {
+                Self::Cancel(plan) => Some(plan),
                 _ => None,
             },
             rolls_back: matches!(self, Self::Rollback(_) | Self::Restore(_)),
@@ -93,6 +98,7 @@ impl fmt::Display for Remedy {
                 let direction = if *is_forward { " --forward" } else { "" };
                 format!("plan resume {plan}{direction}")
             }
+            Self::Cancel(plan) => format!("plan cancel {plan}"),
             Self::RetryNode(node) => format!("node retry {node}"),
             Self::RemoveNode(node) => format!("cluster remove {node}"),
             Self::DaemonUnit(action, _) => return f.write_str(action.command()),
@@ -109,7 +115,7 @@ mod tests {
     #[test]
     fn remedy_is_not_serialized() {
         let help = Remedy::Rollback(Some(PlanId(7))).help("now");
-        let json = r#"{"when":"now","command":"aegis-updates rollback p-7","resumes":null,"rolls_back":true}"#;
+        let json = r#"{"when":"now","command":"aegis-updates rollback p-7","resumes":null,"cancels":null,"rolls_back":true}"#;
         assert_eq!(serde_json::to_string(&help).unwrap(), json);
         assert_eq!(serde_json::from_str::<Help>(json).unwrap(), help);
     }

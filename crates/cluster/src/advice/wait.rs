@@ -61,6 +61,9 @@ pub struct Help {
     /// The plan that the command resumes, if any.
     #[serde(default)]
     pub resumes: Option<PlanId>,
+    /// The plan that the command cancels, if that declines a review.
+    #[serde(default)]
+    pub cancels: Option<PlanId>,
     /// Whether the command requests a rollback.
     pub rolls_back: bool,
     /// `None` if no other advice depends on the command, and after deserialization.
@@ -81,6 +84,7 @@ impl Help {
             when: when.into(),
             command: command.into(),
             resumes: None,
+            cancels: None,
             rolls_back: false,
             remedy: None,
         }

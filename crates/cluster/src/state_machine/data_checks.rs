@@ -8,19 +8,18 @@ use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::limits::LOSSES_MAX;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::observation::UnsavedExit;
-use aegis_updates_model::plans::data_policy::{
-    DataPolicy, MODEL_NAME_MAX, REVIEW_PAUSE, RehearsalReview,
-};
+use aegis_updates_model::plans::data_policy::{DataPolicy, MODEL_NAME_MAX};
 use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
 
 use super::apply::Context;
-use super::plan_losses;
 use super::refusal::Refusal;
 use super::state::State;
-use super::transitions::{pause_for_alarm, pause_plan};
+use super::transitions::pause_for_alarm;
+use super::{plan_losses, reviews};
 use crate::journal::fact::Fact;
+use crate::migration;
 
 /// The most findings kept per node. They stay in the replicated state for as long as the plan does,
 /// so their number and length are limited.
@@ -47,16 +46,20 @@ pub(crate) fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Opt
 }
 
 /// Records a host's findings. Also pauses the plan if `pause` is set, which means that the host
-/// dropped replicated writes. From a rehearsal, it makes a requested review due instead.
+/// dropped replicated writes.
 pub(crate) fn record(
     state: &mut State,
     context: &mut Context<'_>,
     id: PlanId,
     node: &NodeName,
-    findings: Vec<NodeFinding>,
+    mut findings: Vec<NodeFinding>,
     pause: bool,
 ) -> Result<(), Refusal> {
+    let pause = pause && !migration::convert_review_request(&mut findings);
     let plan = state.plan_mut(id)?;
+    for risk in findings.iter().filter_map(|it| it.kind.risk()) {
+        reviews::record(plan, risk);
+    }
     if let Some(progress) = plan.nodes.get_mut(node) {
         let mut all = NodeFinding::join(&progress.data_notes, &progress.data_kinds);
         for mut finding in findings {
@@ -69,17 +72,6 @@ pub(crate) fn record(
         let (notes, kinds) = NodeFinding::split(all);
         progress.data_notes = notes;
         progress.data_kinds = kinds;
-        if pause
-            && matches!(
-                progress.status,
-                progress::Status::Pending | progress::Status::Staging
-            )
-            && let Some(review) = plan.data.as_mut().and_then(|policy| policy.review.as_mut())
-            && *review != RehearsalReview::Settled
-        {
-            *review = RehearsalReview::Due;
-            return Ok(());
-        }
     }
     if !(pause && plan.is_advancing() && plan.can_roll_back()) {
         return Ok(());
@@ -174,25 +166,4 @@ pub(crate) fn end_rehearsal(
         plan.detail = Some("the rehearsal has finished, and no node was restarted".to_owned());
     }
     Ok(())
-}
-
-/// Pauses a plan whose review is due in the entry that stages its last node, before any grant is
-/// possible.
-pub(crate) fn pause_for_review(
-    state: &mut State,
-    context: &mut Context<'_>,
-    plan: &Plan,
-) -> Result<(), Refusal> {
-    let review = plan.data.as_ref().and_then(|policy| policy.review);
-    let is_open = review.is_some_and(|review| review != RehearsalReview::Settled);
-    if !(is_open && plan.is_advancing() && plan.all_staged()) {
-        return Ok(());
-    }
-    if let Some(policy) = &mut state.plan_mut(plan.id)?.data {
-        policy.review = Some(RehearsalReview::Settled);
-    }
-    if review != Some(RehearsalReview::Due) {
-        return Ok(());
-    }
-    pause_plan(state, context, plan.id, REVIEW_PAUSE.to_owned())
 }

@@ -43,6 +43,7 @@ pub(crate) mod quorum_loss;
 pub mod refusal;
 pub(crate) mod removed_nodes;
 pub mod restart;
+pub(crate) mod reviews;
 pub mod rollback_preference;
 pub mod scope_status;
 pub(crate) mod settle;

@@ -75,6 +75,7 @@ pub(crate) fn add_plan(
         rollback_data: None,
         kept_waits: BTreeSet::new(),
         is_paused_for_alarm: false,
+        reviews: BTreeMap::new(),
     };
     state.plans.insert(plan);
     context.facts.push(Fact::PlanCreated {

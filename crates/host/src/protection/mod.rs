@@ -181,7 +181,7 @@ impl Protector {
                     .record_forecast(task, &deadlines, &prepared.findings)
                     .await;
                 prepared.findings.extend(long_wait);
-                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, task);
+                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings);
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
                     settings_notes

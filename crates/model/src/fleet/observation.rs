@@ -62,8 +62,7 @@ pub enum Report {
     Entered(Step),
     /// In a hard fork, the database has stopped and stays down until the host gets a start permit.
     Stopped,
-    /// Findings of the data checks. `pause` is set if replicated writes were dropped, or if a
-    /// rehearsal needs the review that its plan requested.
+    /// Findings of the data checks. `pause` is set if replicated writes were dropped.
     Data {
         notes: Vec<String>,
         /// The kind of each note.

@@ -22,9 +22,6 @@ pub const REPLICATED_WRITES: &str = "replicated-writes";
 /// The data model that clients' statements use.
 pub const SQL: &str = "sql";
 
-/// The `detail` of a plan that is paused for a review. It is stored, so it can never change.
-pub const REVIEW_PAUSE: &str = "rollback_would_lose_data";
-
 const MODELS_MAX: usize = 32;
 /// The longest name of a data model.
 pub const MODEL_NAME_MAX: usize = 40;
@@ -49,22 +46,6 @@ pub struct DataPolicy {
     /// `accept_loss`. The host keeps the replaced files as a new copy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_copy: Option<CopyId>,
-    /// Present if the plan pauses before its first node when requests would fail or a rollback would lose data.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub review: Option<RehearsalReview>,
-}
-
-/// The state of the pause in which an operator reviews the rehearsal's findings.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum RehearsalReview {
-    /// No host has found anything to decide yet.
-    Requested,
-    /// The plan pauses once every host has rehearsed.
-    Due,
-    /// The plan has paused, or did not need to.
-    Settled,
 }
 
 #[derive(Debug, thiserror::Error)]

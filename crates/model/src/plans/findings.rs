@@ -5,6 +5,8 @@ use std::iter::repeat;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::review::Risk;
+
 /// In `FindingKind::Forgets`, if the database has users.
 pub const LOGINS: &str = "logins";
 
@@ -34,6 +36,8 @@ pub enum FindingKind {
     Forgets { data: Vec<String> },
     /// A load balancer moves clients to a node that lacks their data.
     StrandsWrites,
+    /// The plan may pause for this finding.
+    NeedsReview { risk: Risk },
     /// Only a rehearsal's report and `plan show` list it.
     Detail,
     /// A loss, a risk or a check that did not run. A kind from a later version is read as this one.
@@ -46,8 +50,15 @@ impl FindingKind {
     pub const fn is_routine(&self) -> bool {
         !matches!(
             self,
-            Self::Forgets { .. } | Self::StrandsWrites | Self::Notice
+            Self::Forgets { .. } | Self::StrandsWrites | Self::NeedsReview { .. } | Self::Notice
         )
+    }
+
+    pub const fn risk(&self) -> Option<Risk> {
+        match self {
+            Self::NeedsReview { risk } => Some(*risk),
+            _ => None,
+        }
     }
 }
 

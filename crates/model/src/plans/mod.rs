@@ -24,6 +24,7 @@ pub mod origins;
 pub mod outlook;
 pub mod plan;
 pub mod progress;
+pub mod review;
 pub mod source;
 pub mod spec;
 pub mod statement_watch;

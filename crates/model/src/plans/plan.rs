@@ -11,7 +11,7 @@
 //! Fields ending in `_run_ms` use the replicated run clock, which nearly stops while the cluster
 //! has no quorum. A hard fork is an update whose old and new versions must never run together.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +22,7 @@ use super::data_policy::DataPolicy;
 use super::edit::Edit;
 use super::gates::Gate;
 use super::progress::{self, Progress};
+use super::review::{Review, Risk};
 use super::spec::{Binary, DrainExpiry, Kind, Release};
 pub use super::status::{Direction, Status};
 use super::strategy::Strategy;
@@ -157,6 +158,9 @@ pub struct Plan {
     /// (R23).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_paused_for_alarm: bool,
+    /// The risks that the hosts have reported.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub reviews: BTreeMap<Risk, Review>,
 }
 
 /// The error for an event that is not allowed in the plan's current status.
@@ -221,7 +225,8 @@ impl Plan {
         Ok(())
     }
 
-    /// Resumes a paused plan in `direction`. This also ends a canary pause.
+    /// Resumes a paused plan in `direction`. This also ends a canary pause, and accepts the risks
+    /// that the plan is paused for.
     pub fn resume(&mut self, direction: Direction) -> Result<(), InvalidPlanTransition> {
         let to = match direction {
             Direction::Forward => Status::InProgress,
@@ -230,11 +235,22 @@ impl Plan {
         if self.canary == Canary::AwaitingOperator {
             self.canary = Canary::Passed;
         }
+        for risk in self.paused_for() {
+            self.reviews.insert(risk, Review::Settled);
+        }
         self.transition(
             "resume",
             |status| matches!(status, Status::Paused { .. }),
             to,
         )
+    }
+
+    /// Returns the risks that resuming the plan would accept.
+    pub fn paused_for(&self) -> Vec<Risk> {
+        let is_paused = matches!(self.status, Status::Paused { .. }) && self.rollback.is_none();
+        let open = self.reviews.iter();
+        let open = open.filter(|(_, review)| is_paused && **review == Review::Open);
+        open.map(|(risk, _)| *risk).collect()
     }
 
     /// Starts rolling back. If a rollback has already begun, its scope is widened and never
@@ -480,6 +496,7 @@ mod tests {
             rollback_data: Default::default(),
             kept_waits: Default::default(),
             is_paused_for_alarm: false,
+            reviews: BTreeMap::new(),
         }
     }
 

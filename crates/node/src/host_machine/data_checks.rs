@@ -22,10 +22,10 @@ use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
-use aegis_updates_model::plans::data_policy::RehearsalReview;
-use aegis_updates_model::plans::findings::NodeFinding;
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::version::is_below;
 use serde::{Deserialize, Serialize};
 
@@ -61,7 +61,7 @@ pub struct DataOutcome {
     pub protection: Protection,
     /// Findings for the operator.
     pub notes: Vec<NodeFinding>,
-    /// Replicated writes were dropped or a rehearsal needs a review, so the plan must pause.
+    /// Replicated writes were dropped, so the plan must pause.
     pub pause: bool,
     pub lost: Vec<LostData>,
     /// Only the export for a reboot sets this.
@@ -73,21 +73,22 @@ pub struct DataOutcome {
 }
 
 impl DataOutcome {
-    pub fn from_rehearsal(findings: &[Finding], task: &DataTask) -> Self {
-        let can_pause = task
-            .policy
-            .review
-            .is_some_and(|review| review != RehearsalReview::Settled);
-        let needs_review = |finding: &Finding| match finding {
-            // The preview of an irreversible plan has already warned that there is no rollback.
-            Finding::RollbackWouldLose(_) => !task.is_irreversible,
-            Finding::RequestsWillFail { .. } => true,
-            _ => false,
-        };
-        Self {
-            pause: can_pause && findings.iter().any(needs_review),
-            ..Self::from_findings(findings)
+    /// Marks the findings that are evidence of a risk. The cluster decides whether the plan pauses.
+    pub fn from_rehearsal(findings: &[Finding]) -> Self {
+        // A binary that fails on its own data says nothing about the release that repairs the node.
+        let is_old_broken = findings.contains(&Finding::ValuesNotCompared);
+        let mut outcome = Self::from_findings(findings);
+        for (finding, note) in findings.iter().zip(&mut outcome.notes) {
+            let risk = match finding {
+                Finding::RollbackWouldLose(losses) if losses.is_empty() && is_old_broken => {
+                    continue;
+                }
+                Finding::RollbackWouldLose(_) => Risk::RollbackLoss,
+                _ => continue,
+            };
+            note.kind = FindingKind::NeedsReview { risk };
         }
+        outcome
     }
 
     pub fn from_findings(findings: &[Finding]) -> Self {
@@ -388,41 +389,25 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
 
 #[cfg(test)]
 mod tests {
-    use aegis_updates_model::base::digest::Digest;
-    use aegis_updates_model::plans::data_policy::DataPolicy;
+    use aegis_updates_model::data::reading::{Amount, Loss};
 
     use super::*;
 
-    #[test]
-    fn only_a_wait_that_fails_requests_pauses_a_reviewed_plan() {
-        let reviewed = DataPolicy {
-            review: Some(RehearsalReview::Requested),
-            ..DataPolicy::default()
-        };
-        for (took_ms, policy, notes, pause) in [
-            (7_000, &reviewed, 0, false),
-            (15_000, &reviewed, 1, false),
-            (15_001, &reviewed, 1, true),
-            (70_000, &DataPolicy::default(), 1, false),
-        ] {
-            let task = DataTask {
-                policy: policy.clone(),
-                ..DataTask::recovery(Digest::of(b"new"))
-            };
-            let outcome = DataOutcome::from_rehearsal(Finding::of_wait(took_ms).as_slice(), &task);
-            assert_eq!((outcome.notes.len(), outcome.pause), (notes, pause));
-        }
+    fn risks(findings: &[Finding]) -> Vec<Risk> {
+        let notes = DataOutcome::from_rehearsal(findings).notes;
+        notes.iter().filter_map(|it| it.kind.risk()).collect()
     }
 
     #[test]
-    fn irreversible_plan_pauses_only_for_failing_requests() {
-        let mut task = DataTask::recovery(Digest::of(b"new"));
-        task.policy.review = Some(RehearsalReview::Requested);
-        let loss = [Finding::RollbackWouldLose(Vec::new())];
-        assert!(DataOutcome::from_rehearsal(&loss, &task).pause);
-        task.is_irreversible = true;
-        assert!(!DataOutcome::from_rehearsal(&loss, &task).pause);
-        let wait = Finding::of_wait(70_000);
-        assert!(DataOutcome::from_rehearsal(wait.as_slice(), &task).pause);
+    fn rollback_is_a_risk_unless_the_old_binary_fails_anyway() {
+        let unreadable = || Finding::RollbackWouldLose(vec![Loss::new("keys", Amount::Uncounted)]);
+        let no_start = || Finding::RollbackWouldLose(Vec::new());
+        let broken = || Finding::ValuesNotCompared;
+        assert_eq!(risks(&[unreadable()]), [Risk::RollbackLoss]);
+        assert_eq!(risks(&[no_start()]), [Risk::RollbackLoss]);
+        assert_eq!(risks(&[unreadable(), broken()]), [Risk::RollbackLoss]);
+        assert!(risks(&[no_start(), broken()]).is_empty());
+        let model = "documents".to_owned();
+        assert!(risks(&[Finding::RollbackConverts { model }]).is_empty());
     }
 }

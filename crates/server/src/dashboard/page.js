@@ -366,7 +366,11 @@ function showActs(summary) {
   // What still holds it up would pause it again at once.
   const helps = summary.waits.flatMap((wait) => wait.help);
   if (live && helps.some((help) => help.resumes === live)) {
-    acts.push(button("Resume", live, "Resume this plan?", "The plan continues from where it was paused.", goOn));
+    const pause = summary.waits.find((wait) => wait.help.some((help) => help.resumes === live));
+    acts.push(button("Resume", live, "Resume this plan?", `${capital(causeOf(pause))}. The plan continues from where it was paused.`, goOn));
+  }
+  if (live && helps.some((help) => help.cancels === live)) {
+    acts.push(button("Cancel the plan", live, "Cancel this plan?", "Every node stays unchanged.", steer(live, "cancel")));
   }
   const losses = summary.waits.filter((wait) => wait.code === "data_lost");
   acts.push(...losses.map(({ subject: node }) => button(`Acknowledge the loss on ${node}`, node, `Acknowledge the loss on ${node}?`,

@@ -70,9 +70,22 @@ impl StandIn {
         self.node.run_plan(&line).await
     }
 
+    /// Rolls a release. Versions before 0.4.0 cannot read the files that later ones compress, so this
+    /// resumes a plan that pauses for that.
     pub async fn try_roll(&self, release: &str, flags: &str) -> Output {
         let flags = format!("{PLAN_FLAGS} {flags}");
-        self.run_with_release("roll", release, &flags).await
+        let mut rolled = self.run_with_release("roll", release, &flags).await;
+        let plans = self.node.run_json("plan list").await;
+        let plan = &plans["plans"][0];
+        if plan["paused_for"] == json!(["rollback_loss"]) {
+            let running = plan["nodes"][0]["version"].as_str().unwrap();
+            assert!(running.starts_with("0.3."), "{rolled:?}");
+            let resumed = self.node.run("plan resume").await;
+            rolled.status = resumed.status;
+            rolled.stdout.extend(resumed.stdout);
+            rolled.stderr.extend(resumed.stderr);
+        }
+        rolled
     }
 
     /// Rolls a release that must pass without consent.

@@ -15,7 +15,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
-use aegis_updates_model::plans::data_policy::REVIEW_PAUSE;
+use aegis_updates_model::plans::review::REVIEW_PAUSE;
 use aegis_updates_model::plans::{plan, progress};
 use aegis_updates_model::releases::quarantine::Cause;
 

@@ -327,6 +327,7 @@ fn plan() -> Plan {
         data: Default::default(),
         kept_waits: Default::default(),
         is_paused_for_alarm: false,
+        reviews: Default::default(),
         rollback_data: Default::default(),
     }
 }

@@ -32,7 +32,7 @@ use super::transitions::{
     transition_plan,
 };
 use super::{
-    data_checks, preconditions, quarantine, removed_nodes, rollback_preference, snapshots,
+    data_checks, preconditions, quarantine, removed_nodes, reviews, rollback_preference, snapshots,
     statements,
 };
 
@@ -66,10 +66,10 @@ fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: O
         &roll_back_drifted_nodes,
         &roll_back_retried_nodes,
         &mark_untouched_rolled_back,
+        &data_checks::end_rehearsal,
+        &reviews::pause_if_due,
         &pause_after_canaries,
         &pause_for_statements,
-        &data_checks::end_rehearsal,
-        &data_checks::pause_for_review,
         &preconditions::take_snapshot,
         &|state, context, plan| end_if_finished(state, context, plan, host),
     ];

@@ -3,21 +3,19 @@
 use aegis_updates_model::base::limits::LOSSES_MAX;
 use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::status::{LossCause, LostData};
-use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
+use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::plans::approval::maintenance_statement;
-use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::spec::{InvalidRestore, Kind, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 
 use crate::journal::fact::Fact;
-use crate::state_machine::commands::{
-    AcknowledgeLoss, CancelPlan, Command, ResumePlan, RollBackPlan,
-};
+use crate::state_machine::commands::{AcknowledgeLoss, CancelPlan, RollBackPlan};
 use crate::state_machine::data_checks;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, old_binary, release, spec};
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, release, spec};
 
 fn loss(model: &str, records: Option<u64>) -> LostData {
     LostData {
@@ -150,66 +148,6 @@ fn restore_needs_approval_of_the_copy_and_the_models() {
     assert!(statement(data).ends_with("action restart\n"));
 }
 
-#[test]
-fn review_pauses_once_after_the_last_rehearsal_and_only_if_needed() {
-    let mut reviewed = spec(Strategy::default());
-    reviewed.data.review = Some(RehearsalReview::Requested);
-    let create = || Command::CreatePlan(reviewed.clone());
-    for is_needed in [false, true] {
-        let mut cluster = TestCluster::with_nodes(3);
-        cluster.apply_as_operator(create()).unwrap();
-        cluster.apply_as_operator(execute()).unwrap();
-        for number in 1..=3 {
-            let rollback_target = old_binary();
-            cluster
-                .report(number, Report::Preflight { rollback_target })
-                .unwrap();
-            let pause = is_needed && number == 1;
-            cluster
-                .report(number, Report::data(Vec::new(), pause))
-                .unwrap();
-            assert_eq!(cluster.status(), Status::InProgress);
-            cluster
-                .report_result(number, IntentResult::Staged, false)
-                .unwrap();
-        }
-        assert_eq!(matches!(cluster.status(), Status::Paused { .. }), is_needed);
-        let resume = ResumePlan {
-            plan: PLAN,
-            direction: None,
-        };
-        cluster.apply_as_operator(resume.into()).unwrap();
-        assert_eq!(cluster.status(), Status::InProgress);
-    }
-}
-
-/// Stages these nodes, whose rehearsals all need a review.
-fn stage_with_findings(cluster: &mut TestCluster, numbers: &[u64]) {
-    for &number in numbers {
-        let rollback_target = old_binary();
-        cluster
-            .report(number, Report::Preflight { rollback_target })
-            .unwrap();
-        let (notes, pause) = (Vec::new(), true);
-        cluster.report(number, Report::data(notes, pause)).unwrap();
-        cluster
-            .report_result(number, IntentResult::Staged, false)
-            .unwrap();
-    }
-}
-
-#[test]
-fn irreversible_plan_is_reviewed() {
-    let mut reviewed = spec(Strategy::default());
-    reviewed.data.review = Some(RehearsalReview::Requested);
-    reviewed.release.as_mut().unwrap().irreversible = true;
-    let mut cluster = TestCluster::with_nodes(3);
-    cluster.apply_as_operator(reviewed.into()).unwrap();
-    cluster.apply_as_operator(execute()).unwrap();
-    stage_with_findings(&mut cluster, &[1, 2, 3]);
-    assert!(matches!(cluster.status(), Status::Paused { .. }));
-}
-
 /// Returns a cluster whose update has ended after nodes 2 and 3.
 fn updated() -> TestCluster {
     let mut cluster = rolling();
@@ -224,26 +162,6 @@ fn updated() -> TestCluster {
 fn roll_back(cluster: &mut TestCluster, data: DataPolicy) -> Result<Reply, Refusal> {
     let (plan, nodes) = (PLAN, None);
     cluster.apply_as_operator(RollBackPlan { plan, nodes, data }.into())
-}
-
-#[test]
-fn reviewed_rollback_pauses_before_its_first_node_and_resumes() {
-    let mut cluster = updated();
-    let data = DataPolicy {
-        review: Some(RehearsalReview::Requested),
-        ..DataPolicy::default()
-    };
-    let Ok(Reply::Plan { id: plan, .. }) = roll_back(&mut cluster, data) else {
-        panic!("the rollback should be a plan of its own");
-    };
-    stage_with_findings(&mut cluster, &[2, 3]);
-    let status = |cluster: &TestCluster| cluster.state.plan(plan).unwrap().status.clone();
-    assert!(matches!(status(&cluster), Status::Paused { .. }));
-    let direction = None;
-    cluster
-        .apply_as_operator(ResumePlan { plan, direction }.into())
-        .unwrap();
-    assert_eq!(status(&cluster), Status::InProgress);
 }
 
 fn consent_on(number: u64) -> DataPolicy {

@@ -15,6 +15,7 @@ mod edits;
 mod hard_fork;
 mod holds;
 mod lost_data;
+mod reviews;
 mod rollback_retry;
 
 mod admins;

@@ -17,7 +17,6 @@ use aegis_updates_cluster::state_machine::commands::{
 use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::approval::statement;
-use aegis_updates_model::plans::data_policy::RehearsalReview;
 
 use super::updates::read_back_plan;
 use crate::http::call::{Call, parse_node_names, truncate_input};
@@ -120,10 +119,6 @@ async fn rollback(call: Call, body: RollBack) -> Result<PlanWriteResponse, Probl
     let covered = body.accept_loss_on.as_deref();
     let covered = covered.map(parse_node_names).transpose()?;
     data.accept_loss_on = covered.map(Vec::from_iter);
-    // The rollback of an active plan has no rehearsal before its first node.
-    if body.review && call.read().await?.state.plan(plan)?.status.is_final() {
-        data.review = Some(RehearsalReview::Requested);
-    }
     submit_for_plan(&call, plan, RollBackPlan { plan, nodes, data }).await
 }
 

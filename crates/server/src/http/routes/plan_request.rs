@@ -13,7 +13,7 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::limits::{HARD_FORK_UNREACHABLE_AFTER, NODES_MAX};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::plans::data_policy::{DataPolicy, RehearsalReview};
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
@@ -65,7 +65,6 @@ pub(crate) async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedP
     // A rehearsal is a trial run of the binary on a copy of the data.
     let mut data = data_policy(&body.accept_loss, body.skip_rehearsal)?;
     data.rehearse_only = body.rehearse_only;
-    data.review = (body.review && drain.is_none()).then_some(RehearsalReview::Requested);
     data.restore_copy.clone_from(&body.restore_copy);
     if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
         return Err(Kind::MalformedBody

@@ -1,0 +1,39 @@
+//! The risks for which a plan pauses, whoever started it. Resuming the plan is the consent.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The `detail` of a plan that is paused for `Risk::RollbackLoss`. It is stored, so it can never change.
+pub const REVIEW_PAUSE: &str = "rollback_would_lose_data";
+
+/// A risk that a plan takes only after an operator has resumed it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Risk {
+    RollbackLoss,
+}
+
+/// The state of an operator's review of one risk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Review {
+    /// The plan pauses before its next node.
+    Due,
+    /// The plan has paused.
+    Open,
+    /// An operator has resumed the plan, which does not pause for this risk again.
+    Settled,
+}
+
+impl Risk {
+    const fn description(self) -> &'static str {
+        match self {
+            Self::RollbackLoss => "the rehearsal found that a rollback would lose data",
+        }
+    }
+
+    /// Names the risks, to complete a sentence such as `p-1 is paused:`.
+    pub fn describe(risks: &[Self]) -> String {
+        Vec::from_iter(risks.iter().map(|it| it.description())).join("; ")
+    }
+}
