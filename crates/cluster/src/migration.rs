@@ -105,7 +105,10 @@ fn add_reviews(plan: &mut Plan) {
     };
     let notes = plan.nodes.values().flat_map(|node| &node.data_notes);
     for risk in Vec::from_iter(notes.filter_map(|text| risk_of(text))) {
-        plan.reviews.entry(risk).or_insert(review);
+        // Those versions did not check whether the machine was busy during the forecast.
+        if review == Review::Open || risk == Risk::RollbackLoss {
+            plan.reviews.entry(risk).or_insert(review);
+        }
     }
 }
 
@@ -117,11 +120,14 @@ pub(crate) fn convert_review_request(findings: &mut [NodeFinding]) -> bool {
             finding.kind = FindingKind::NeedsReview { risk };
         }
     }
-    findings.iter().any(|it| it.kind.risk().is_some())
+    findings.iter().any(|it| risk_of(&it.text).is_some())
 }
 
 /// Recovers the risk that a note describes. A long note was stored without its end.
 fn risk_of(text: &str) -> Option<Risk> {
+    if text.starts_with("direct clients will wait for ") && text.contains("requests will fail") {
+        return Some(Risk::RequestsWillFail);
+    }
     let starts = [
         ("the old binary cannot read all that", Risk::RollbackLoss),
         ("the old binary does not start on", Risk::RollbackLoss),

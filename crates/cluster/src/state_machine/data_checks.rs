@@ -56,10 +56,10 @@ pub(crate) fn record(
     pause: bool,
 ) -> Result<(), Refusal> {
     let pause = pause && !migration::convert_review_request(&mut findings);
-    let plan = state.plan_mut(id)?;
     for risk in findings.iter().filter_map(|it| it.kind.risk()) {
-        reviews::record(plan, risk);
+        reviews::record(state, id, node, risk)?;
     }
+    let plan = state.plan_mut(id)?;
     if let Some(progress) = plan.nodes.get_mut(node) {
         let mut all = NodeFinding::join(&progress.data_notes, &progress.data_kinds);
         for mut finding in findings {

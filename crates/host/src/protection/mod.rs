@@ -27,6 +27,7 @@ mod fence;
 pub(crate) mod launcher;
 mod listener_start;
 mod live_files;
+mod machine_load;
 pub(crate) mod peers;
 pub(crate) mod preview;
 pub(crate) mod reboot;
@@ -181,7 +182,8 @@ impl Protector {
                     .record_forecast(task, &deadlines, &prepared.findings)
                     .await;
                 prepared.findings.extend(long_wait);
-                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings);
+                let is_timing_valid = session.observations.is_timing_valid;
+                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, is_timing_valid);
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
                     settings_notes

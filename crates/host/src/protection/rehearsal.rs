@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::live_files::inspector;
+use super::machine_load::MachineLoad;
 use super::rollback_forecast::RollbackForecast;
 use super::session::Session;
 use crate::helper::timing::Timing;
@@ -104,6 +105,9 @@ pub(super) struct Observations {
     refuses_login: bool,
     /// The time of the whole rehearsal.
     rehearsal: Duration,
+    load: MachineLoad,
+    /// The forecast of failing requests holds without the delays that other work has caused.
+    pub is_timing_valid: bool,
 }
 
 impl Observations {
@@ -146,7 +150,13 @@ impl Session<'_> {
         record("not run");
         self.update_forecasts(|it| it.restart_ms = None).await;
         let began = Instant::now();
-        let result = procedure::rehearse(self, task).await.and_then(|it| {
+        let mut load = MachineLoad::default();
+        let result = tokio::select! {
+            result = procedure::rehearse(self, task) => result,
+            never = load.watch() => match never {},
+        };
+        self.observations.load = load;
+        let result = result.and_then(|it| {
             self.check_trial_login(task, &it.findings)?;
             Ok(it)
         });
@@ -230,7 +240,12 @@ impl Session<'_> {
         let live_count = self.observations.count.unwrap_or_default();
         let restart = times.client_wait(live_count + self.observations.conversion, probing);
         let forecast_ms = restart.as_millis() as u64;
-        tracing::info!(forecast_ms, ?live_count, ?times, "timed the restart");
+        let load = &self.observations.load;
+        tracing::info!(forecast_ms, ?live_count, ?times, ?load, "timed the restart");
+        let undisturbed = load.undisturbed(restart);
+        let finding = undisturbed.and_then(|it| Finding::of_wait(it.as_millis() as u64));
+        self.observations.is_timing_valid =
+            matches!(finding, Some(Finding::RequestsWillFail { .. }));
         let took = self.observations.rehearsal;
         self.update_forecasts(|it| {
             it.add_forecast(forecast_ms);

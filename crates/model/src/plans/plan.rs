@@ -235,8 +235,8 @@ impl Plan {
         if self.canary == Canary::AwaitingOperator {
             self.canary = Canary::Passed;
         }
-        for risk in self.paused_for() {
-            self.reviews.insert(risk, Review::Settled);
+        for risk in self.paused_for().into_iter().flat_map(Risk::covers) {
+            self.reviews.insert(*risk, Review::Settled);
         }
         self.transition(
             "resume",

@@ -11,6 +11,8 @@ pub const REVIEW_PAUSE: &str = "rollback_would_lose_data";
 #[serde(rename_all = "snake_case")]
 pub enum Risk {
     RollbackLoss,
+    RequestsWillFail,
+    ClientsRefused,
 }
 
 /// The state of an operator's review of one risk.
@@ -29,6 +31,22 @@ impl Risk {
     const fn description(self) -> &'static str {
         match self {
             Self::RollbackLoss => "the rehearsal found that a rollback would lose data",
+            Self::RequestsWillFail => {
+                "the rehearsal found that a restart takes so long that requests would fail"
+            }
+            Self::ClientsRefused => {
+                "a node's restart took so long that its clients were refused, and the next may do the same"
+            }
+        }
+    }
+
+    /// Returns the risks that an operator accepts together with this one.
+    pub(super) const fn covers(self) -> &'static [Self] {
+        match self {
+            Self::RollbackLoss => &[Self::RollbackLoss],
+            Self::RequestsWillFail | Self::ClientsRefused => {
+                &[Self::RequestsWillFail, Self::ClientsRefused]
+            }
         }
     }
 

@@ -74,7 +74,9 @@ pub struct DataOutcome {
 
 impl DataOutcome {
     /// Marks the findings that are evidence of a risk. The cluster decides whether the plan pauses.
-    pub fn from_rehearsal(findings: &[Finding]) -> Self {
+    ///
+    /// `is_timing_valid` is false if other work on the machine may have slowed the rehearsal down.
+    pub fn from_rehearsal(findings: &[Finding], is_timing_valid: bool) -> Self {
         // A binary that fails on its own data says nothing about the release that repairs the node.
         let is_old_broken = findings.contains(&Finding::ValuesNotCompared);
         let mut outcome = Self::from_findings(findings);
@@ -84,6 +86,7 @@ impl DataOutcome {
                     continue;
                 }
                 Finding::RollbackWouldLose(_) => Risk::RollbackLoss,
+                Finding::RequestsWillFail { .. } if is_timing_valid => Risk::RequestsWillFail,
                 _ => continue,
             };
             note.kind = FindingKind::NeedsReview { risk };
@@ -394,8 +397,17 @@ mod tests {
     use super::*;
 
     fn risks(findings: &[Finding]) -> Vec<Risk> {
-        let notes = DataOutcome::from_rehearsal(findings).notes;
+        let notes = DataOutcome::from_rehearsal(findings, true).notes;
         notes.iter().filter_map(|it| it.kind.risk()).collect()
+    }
+
+    #[test]
+    fn wait_is_a_risk_only_if_it_fails_requests_and_was_timed_alone() {
+        assert!(risks(Finding::of_wait(15_000).as_slice()).is_empty());
+        let long = Finding::of_wait(15_001);
+        assert_eq!(risks(long.as_slice()), [Risk::RequestsWillFail]);
+        let disturbed = DataOutcome::from_rehearsal(long.as_slice(), false);
+        assert_eq!(disturbed.notes[0].kind, FindingKind::Notice);
     }
 
     #[test]

@@ -11,6 +11,7 @@ use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::{Progress, Status};
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::spec::Kind;
 use serde::{Deserialize, Serialize};
 
@@ -208,6 +209,9 @@ impl From<&Note> for NodeFinding {
         let kind = match *note {
             Note::Replayed(writes) => FindingKind::Replayed { writes },
             Note::ClientsHeld { seconds } => FindingKind::Held { seconds },
+            Note::ClientsRefused => FindingKind::NeedsReview {
+                risk: Risk::ClientsRefused,
+            },
             _ => FindingKind::Notice,
         };
         Self::new(kind, note)

@@ -4,6 +4,7 @@ use aegis_updates_model::data::carry::Export;
 use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::plans::findings::{FindingKind, LOGINS, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::statements::{Baseline, judge};
 
 use super::RebootNote;
@@ -19,6 +20,7 @@ fn each_finding_has_its_kind() {
     let data = vec!["streams".to_owned(), LOGINS.to_owned()];
     let forgotten = NodeFinding::from(&Finding::Forgotten(data.clone()));
     assert_eq!(forgotten, NodeFinding::forgets(data.clone()));
+    let risk = Risk::ClientsRefused;
     let of = |finding: Finding| NodeFinding::from(&finding);
     let converts = Finding::RollbackConverts {
         model: "documents".to_owned(),
@@ -39,7 +41,7 @@ fn each_finding_has_its_kind() {
         (of(converts), Detail),
         (of(Finding::RollbackWouldLose(Vec::new())), Notice),
         (of(Finding::RehearsalSkipped), Notice),
-        ((&Note::ClientsRefused).into(), Notice),
+        ((&Note::ClientsRefused).into(), NeedsReview { risk }),
         (judge(Baseline::default(), None).into(), Notice),
     ] {
         assert_eq!(finding.kind, expected, "{finding:?}");

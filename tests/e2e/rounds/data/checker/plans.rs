@@ -14,6 +14,7 @@ const NO_DAEMON: &[&str] = &[
 ];
 const NO_HELPER: &[&str] = &["helper process", "the sandbox", "write listener"];
 const NO_LISTENER: &[&str] = &["write listener", "cannot store replicated writes"];
+const SLOW_RESTART: &str = "so long that its clients were refused";
 const NO_LOGIN: &[&str] = &["requires a login", "refused the login"];
 
 pub fn check(script: &Script, history: &History, harms: &mut Harms) {
@@ -79,7 +80,9 @@ fn explains(history: &History, fault: &InjectedFault, run: &CommandRun) -> bool 
         FaultKind::Stall => matches!(run.exit_code, 3 | 6 | 10 | 11 | 13),
         FaultKind::Partition => lacks_daemon,
         // A step's deadline also passes while the daemon is down.
-        FaultKind::KilledDaemon => lacks_daemon || is_paused_by_loss || reports(&["timed out"]),
+        FaultKind::KilledDaemon => {
+            lacks_daemon || is_paused_by_loss || reports(&["timed out", SLOW_RESTART])
+        }
         FaultKind::KilledHelper => reports(NO_HELPER),
         FaultKind::KilledListener => is_paused_by_loss || reports(NO_LISTENER),
         FaultKind::ChangedLogin => is_paused_by_loss || reports(NO_LOGIN),

@@ -371,6 +371,13 @@ fn fault_excuses_only_a_failure_that_it_can_cause() {
     failed("counted on copies of the data, because the database requires a login")
         .fault(FaultKind::ChangedLogin, 55, 60)
         .assert_finds(GoodPlanFailed);
+    let refused = || failed("a node's restart took so long that its clients were refused");
+    refused()
+        .fault(FaultKind::KilledDaemon, 55, 60)
+        .assert_passes();
+    refused()
+        .fault(FaultKind::KilledHelper, 55, 60)
+        .assert_finds(GoodPlanFailed);
     let paused = || roll(Release::Good, 13).fault(FaultKind::KilledListener, 15, 15);
     paused().assert_finds(GoodPlanFailed);
     paused().report(REPLICATED_WRITES, 40).assert_passes();
