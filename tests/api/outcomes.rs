@@ -1,5 +1,5 @@
 //! Tests that the command line, the HTTP API, the library and the notifications agree on whether a
-//! plan has succeeded.
+//! plan has succeeded, and that a preview reports what it does not know.
 
 use std::time::Duration;
 
@@ -175,5 +175,24 @@ async fn execute_that_waits_reports_a_pending_loss() {
     assert_eq!(response["success"], false);
     let error = response["error"].as_str().unwrap();
     assert!(error.contains("acknowledge-loss node-2"), "{error}");
+    rig.shutdown().await;
+}
+
+/// Only `node-1` has a daemon.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn preview_names_the_hosts_whose_forecast_is_missing() {
+    let rig = Rig::with_nodes(3).await;
+    let warnings = async |nodes: &[&str]| {
+        rig.send_health_samples();
+        let body = json!({ "kind": "restart", "nodes": nodes });
+        let request = ApiRequest::post("/plans/preview", body);
+        let preview = request.send(&rig.api).await.json();
+        let cautions = preview["cautions"].as_array().unwrap().iter();
+        let cautions = cautions.filter_map(|it| it.as_str()?.split_once(": the forecast did not"));
+        Vec::from_iter(cautions.map(|(nodes, _)| nodes.to_owned()))
+    };
+    assert_eq!(warnings(&["node-1"]).await, [""; 0]);
+    assert_eq!(warnings(&["node-1", "node-2"]).await, ["on node-2"]);
+    assert_eq!(warnings(&["node-2", "node-3"]).await, ["on node-2, node-3"]);
     rig.shutdown().await;
 }

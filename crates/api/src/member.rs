@@ -101,6 +101,8 @@ pub struct PreviewNode {
     pub handover_warning: Option<String>,
     // The known reasons for which the host would refuse the plan after it has started.
     pub forecast: Forecast,
+    /// The host has not responded in time, so `forecast` and the `cautions` may lack its warnings.
+    pub forecast_missing: bool,
 }
 
 /// A host's reachability and health, as seen by the leader or reported by the host itself.

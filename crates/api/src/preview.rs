@@ -21,6 +21,7 @@ use aegis_updates_cluster::state_machine::{
 };
 use aegis_updates_model::access::principal::Principal;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::{ClusterView, Liveness};
 use aegis_updates_model::forecast::{DELEGATION, Forecast};
@@ -33,6 +34,16 @@ use aegis_updates_model::plans::strategy::{Order, Strategy};
 use aegis_updates_model::released_text;
 
 use crate::member::{Preview, PreviewNode};
+
+/// Returns the warning for the nodes whose hosts have not sent their forecast, if there are any.
+pub fn missing_forecast_warning(waves: &[Vec<PreviewNode>]) -> Option<String> {
+    let missing = waves.iter().flatten().filter(|it| it.forecast_missing);
+    let names = Vec::from_iter(missing.map(|it| it.node.as_str()));
+    (!names.is_empty()).then(|| {
+        let names = format_names(&names);
+        format!("on {names}: the forecast did not arrive in time, so warnings may be missing")
+    })
+}
 
 /// Computes the parts of a preview that follow from the state and the health samples. The caller
 /// adds the results of the host checks.
@@ -311,6 +322,7 @@ fn waves(
         origin_failed: None,
         handover_warning: None,
         forecast: Forecast::default(),
+        forecast_missing: false,
     };
     let (canaries, others) = nodes.split_at(nodes.len().min(strategy.canary as usize));
     let waves = [canaries, others].map(|nodes| match strategy.order {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Preview, RollBack};
+use aegis_updates_api::preview::missing_forecast_warning;
 use aegis_updates_api::summary::Summary;
 use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::text::format_names;
@@ -112,7 +113,15 @@ impl Prompt<'_> {
             false => SCRIPT_PREVIEW_TIMEOUT,
         };
         let preview = timeout(limit, session.client.preview_plan(&body)).await;
-        let mut preview: Preview = preview.ok()?.ok()?;
+        let Ok(Ok(mut preview)) = preview else {
+            if !self.nodes.is_empty() {
+                note!("warning: the forecast did not arrive in time, so warnings may be missing");
+            }
+            return None;
+        };
+        if let Some(warning) = missing_forecast_warning(&preview.waves) {
+            note!("warning: {warning}");
+        }
         for node in preview.waves.iter_mut().flatten() {
             if covers(request, node.node.as_str()) {
                 node.forecast = node.forecast.clone().under(&policy);

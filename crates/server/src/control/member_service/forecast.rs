@@ -45,8 +45,8 @@ impl<T: Clone> Cache<T> {
 }
 
 impl MemberService {
-    /// Returns the local host's forecast, which is empty after a timeout.
-    pub(crate) async fn forecast(&self) -> Forecast {
+    /// Returns the local host's forecast, or `None` after a timeout.
+    pub(crate) async fn forecast(&self) -> Option<Forecast> {
         let fresh = async {
             let (mut forecast, outside_peers) =
                 tokio::join!(self.local_host.forecast(), self.find_outside_peers());
@@ -57,7 +57,7 @@ impl MemberService {
             .forecasts
             .forecast
             .get(FORECAST_LIFETIME, Box::pin(fresh));
-        timeout(CHECK_TIMEOUT, forecast).await.unwrap_or_default()
+        timeout(CHECK_TIMEOUT, forecast).await.ok()
     }
 
     pub(crate) async fn has_no_peers(&self) -> bool {
@@ -126,9 +126,10 @@ impl MemberService {
             } else {
                 client::request(&peers, member, wire::FORECAST, &(), CHECK_TIMEOUT)
                     .await
-                    .ok()?
+                    .unwrap_or_default()
             };
-            node.forecast = forecast.under(&spec.data);
+            node.forecast_missing = forecast.is_none();
+            node.forecast = forecast?.under(&spec.data);
             let sample = view.fresh_sample(&node.node);
             node.forecast.restart_ms = sample.and_then(|it| it.remarks.expected_pace().restart_ms);
             // The hosts' cautions already have the other causes.

@@ -93,16 +93,21 @@ impl MemberService {
         sources
     }
 
-    pub(crate) async fn data_cautions(&self) -> Vec<HostCaution> {
+    /// Returns `None` after a timeout.
+    pub(crate) async fn data_cautions(&self) -> Option<Vec<HostCaution>> {
         let cautions = timeout(CHECK_TIMEOUT, self.local_host.data_cautions()).await;
-        cautions.unwrap_or_default()
+        cautions.ok()
     }
 
     /// Collects the data cautions from the plan's hosts. Returns one line per caution, with the
-    /// nodes that reported it.
-    pub(super) async fn collect_data_cautions(&self, state: &State, spec: &Spec) -> Vec<String> {
+    /// nodes that reported it, and the nodes whose hosts have not responded in time.
+    pub(super) async fn collect_data_cautions(
+        &self,
+        state: &State,
+        spec: &Spec,
+    ) -> (Vec<String>, BTreeSet<NodeName>) {
         if spec.kind() == Kind::Drain {
-            return Vec::new();
+            return Default::default();
         }
         let peers = self.replica.member().peer_client();
         let nodes = state.nodes.values();
@@ -119,9 +124,16 @@ impl MemberService {
                     .await
                     .unwrap_or_default()
             };
-            (node.name.as_str(), cautions)
+            (&node.name, cautions)
         });
-        describe_cautions(join_all(requests).await, spec.kind())
+        let (mut hosts, mut missing) = (Vec::new(), BTreeSet::new());
+        for (name, cautions) in join_all(requests).await {
+            match cautions {
+                Some(cautions) => hosts.push((name.as_str(), cautions)),
+                None => missing.extend([name.clone()]),
+            }
+        }
+        (describe_cautions(hosts, spec.kind()), missing)
     }
 
     /// Checks the release on every host. Hosts that do not respond are omitted.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_api::preview::{add_delegation_errors, predict};
+use aegis_updates_api::preview::{add_delegation_errors, missing_forecast_warning, predict};
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_model::fleet::view::{ClusterView, Host, Liveness};
@@ -37,7 +37,7 @@ impl MemberService {
                 None => BTreeMap::new(),
             }
         };
-        let (mut checks, data_warnings, stranding, ()) = tokio::join!(
+        let (mut checks, (data_warnings, missing), stranding, ()) = tokio::join!(
             checks,
             self.collect_data_cautions(&state, &request.spec),
             self.find_stranding_nodes(&state, &request.spec),
@@ -56,10 +56,13 @@ impl MemberService {
         ));
         // Add each host's result to its node in the preview.
         for node in preview.waves.iter_mut().flatten() {
+            node.forecast_missing |= !node.already_there && missing.contains(&node.node);
             if let Some(check) = checks.remove(&node.node) {
                 check.apply_to(stored_bytes, node);
             }
         }
+        let warning = missing_forecast_warning(&preview.waves);
+        preview.cautions.extend(warning);
         add_delegation_errors(&mut preview, &request.spec);
         LeaderResponse::Known(preview)
     }

@@ -313,6 +313,7 @@ mod tests {
             "leads": false,
             "already_there": false,
             "forecast": aegis_updates_model::forecast::Forecast::default(),
+            "forecast_missing": false,
         });
         let mut node: PreviewNode = serde_json::from_value(node).unwrap();
         let unfit = HostCheck {
