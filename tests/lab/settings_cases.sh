@@ -161,14 +161,14 @@ data_directory_is_added() {
     local restart=(restart --nodes dashboard --allow-drift)
     check api 9090 kv/keys --json '{"key": "in-memory", "value": "lost"}'
     configure 9090 "$(in_memory 9090) --data-dir /opt/AxonML/data"
-    refused 'is not empty' "${restart[@]}" --accept-loss keys
+    refused 'is not empty' "${restart[@]}" --accept-loss keys,timeseries
     chown root /opt/Dashboard
     revert 9090
-    refused 'cannot write to the new --data-dir' "${restart[@]}" --accept-loss keys
+    refused 'cannot write to the new --data-dir' "${restart[@]}" --accept-loss keys,timeseries
     run_printed "$(printed_command 'install -d')"
     chown aegis /opt/Dashboard
-    refused '--accept-loss keys' "${restart[@]}"
-    run_plan 0 "${restart[@]}" --accept-loss keys
+    refused '--accept-loss keys,timeseries' "${restart[@]}"
+    run_plan 0 "${restart[@]}" --accept-loss keys,timeseries
     check has_argument --data-dir 9090
     check write_records 9090
     # The node is now protected like the others.

@@ -1,6 +1,7 @@
 //! Runs the data checks step by step on one model host, for cases that need an exact sequence.
 
 mod lossless;
+mod memory;
 mod missed_writes;
 mod other_files;
 mod reboots;

@@ -16,7 +16,7 @@ use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
 use aegis_updates_testbed::simulation::data::config::DataConfig;
 use aegis_updates_testbed::simulation::data::database::{
-    Conduct, Rows, STORED_MODELS, VAULT, Write,
+    Conduct, Rows, SERIES, STORED_MODELS, VAULT, Write,
 };
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
@@ -181,6 +181,7 @@ fn start_roll(world: &mut World, case: &Case, has_memory_node: bool) -> Result<(
         // The second member is updated first.
         world.members[1].host.data.is_in_memory = true;
         data.accept_loss = STORED_MODELS.map(str::to_owned).into();
+        data.accept_loss.insert(SERIES.to_owned());
     }
     for index in 0..world.members.len() {
         store_secret(world, index);

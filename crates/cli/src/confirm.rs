@@ -32,6 +32,21 @@ pub fn ask(skip_prompt: bool, question: &str) -> Result<(), Failure> {
     }
 }
 
+/// Asks whether a plan erases `nodes`, or leaves them out, and returns true for the former. Only the
+/// whole word erases, so that the usual `y` never loses data.
+pub(crate) fn erase_or_leave_out(nodes: &str, has_other_nodes: bool) -> Result<bool, Failure> {
+    let erase = format!("To restart {nodes} and lose all data there, enter `erase`");
+    let reply = match has_other_nodes {
+        true => prompt(&format!("{erase}. Continue without {nodes}?"), " [y/N] ")?,
+        false => prompt(&erase, ": ")?,
+    };
+    match reply.as_str() {
+        "erase" => Ok(true),
+        "y" | "Y" | "yes" if has_other_nodes => Ok(false),
+        _ => Err(Failure::NotConfirmed("not confirmed".to_owned())),
+    }
+}
+
 /// Asks the user to type the cluster's name. Used before actions that are risky or cannot be
 /// undone.
 pub(crate) async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {

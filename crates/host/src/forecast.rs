@@ -7,7 +7,7 @@ use std::time::Duration;
 use aegis_updates_host_database::aegis::{CommandLine, OLD_SECRETS};
 use aegis_updates_host_managers::ProcessManager;
 use aegis_updates_host_os::{Install, Launch, proc, run_blocking};
-use aegis_updates_model::forecast::{ClientImpact, Forecast, SettingsForecast};
+use aegis_updates_model::forecast::{ClientImpact, Forecast, POINTS_MODEL, SettingsForecast};
 use tokio::time::timeout;
 
 use crate::helper::Job;
@@ -45,8 +45,8 @@ impl Forecaster<'_> {
         };
         let is_in_memory = self.lacks_directory(Some(&launch));
         if is_in_memory {
-            forecast.may_erase_points = true;
             forecast.erases = self.erased_models(&launch).await;
+            forecast.erases.insert(POINTS_MODEL.to_owned());
         }
         // The warnings are cached, and a corrected firewall must not refuse the next command.
         let obstacle = async {

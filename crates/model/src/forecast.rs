@@ -16,9 +16,9 @@ pub const STRANDED_WRITES: &str = "moved clients' writes stay on the other node,
      replicate this data. A load balancer or a hook follows drains; to make clients wait instead, see \
      docs/guides/balancers.md";
 
-/// The warning for `Forecast::may_erase_points` (R26).
-pub(crate) const UNCOUNTED_POINTS: &str = "without --data-dir, a restart erases the points of any unregistered metric, \
-     and they cannot be counted unless Aegis's last 1,000 operations name it";
+/// The model in which a database without a data directory may always have records, because no route
+/// lists its unregistered metrics.
+pub const POINTS_MODEL: &str = "timeseries";
 
 /// What a database with `Forecast::cannot_delegate` cannot do, and the alternatives.
 pub const DELEGATION: &str =
@@ -29,10 +29,9 @@ pub const DELEGATION: &str =
 #[serde(default)]
 #[non_exhaustive]
 pub struct Forecast {
-    /// The data models that a restart erases, because the database has no data directory.
+    /// The data models that a restart erases, because the database has no data directory. They always
+    /// include `timeseries`, which cannot be counted there.
     pub erases: BTreeSet<String>,
-    /// The database has no data directory, so a restart may also erase points that cannot be counted.
-    pub may_erase_points: bool,
     /// The kinds of data that a restart loses without needing consent, such as logins.
     pub forgets: Vec<String>,
     /// The addresses in the database's `--peers` that belong to no node of the cluster.
@@ -76,7 +75,6 @@ impl HostCaution {
     }
 }
 
-const POINTS_MODEL: &str = "timeseries";
 const CUTS_SAVE: &str = "a plan's stop can cut the database's save short";
 const UNWRAP: &str = "To avoid that, start the database without a wrapper process or a pipe";
 
@@ -166,7 +164,6 @@ impl Forecast {
         self.erases
             .retain(|model| !policy.accepts(model) && !policy.accepts(OTHER_FILES));
         self.cannot_rehearse &= !policy.skip_rehearsal;
-        self.may_erase_points &= !policy.accepts(POINTS_MODEL);
         self.misses_writes &= !policy.accepts(REPLICATED_WRITES);
         self
     }
@@ -212,10 +209,10 @@ impl Forecast {
         })
     }
 
-    pub fn erasure_warning(&self) -> Option<String> {
+    fn erasure_warning(&self) -> Option<String> {
         let models = Vec::from_iter(self.erases.iter().cloned()).join(",");
         if models.is_empty() {
-            return self.may_erase_points.then(|| UNCOUNTED_POINTS.to_owned());
+            return None;
         }
         Some(format!(
             "the database runs without --data-dir, so a restart erases its data, and plans on this node need \
@@ -255,7 +252,6 @@ mod tests {
             firewall: None,
             forgets: Vec::new(),
             outside_peers: Vec::new(),
-            may_erase_points: false,
             erases: ["kv".to_owned()].into(),
             cannot_rehearse: true,
             cannot_delegate: false,

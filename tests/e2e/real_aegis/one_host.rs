@@ -141,7 +141,7 @@ fn host_setups_interrupted_set_up_with_a_node_in_memory() {
         tail -n 1 screen | grep -e '--nodes axonml,nexusscribe'
         aegis-updates doctor | grep 'on dashboard: .* a reboot or any restart erases its data'
         in_terminal "$roll" 1 > refusal || {{ cat refusal; false; }}
-        cat refusal; grep -q 'leaves out dashboard' refusal; grep -F 'lose data (keys) on dashboard' refusal
+        cat refusal; grep -q 'leaves out dashboard' refusal; grep -F 'lose data (keys, timeseries) on dashboard' refusal
         serves {NEW} 7001; serves {NEW} 9091; curl -fs localhost:9090/api/v1/kv/keys/a
         aegis-updates status; within 20 status_has ^OK; exits_with 1 status_has 'aegis-updates roll '
         aegis-updates adopt 2>&1 | grep 'no change'
@@ -149,12 +149,30 @@ fn host_setups_interrupted_set_up_with_a_node_in_memory() {
         eval "$(grep '^ *aegis-updates.*--accept-loss' refusal) --yes"; all_serve {NEW}
         curl -fs localhost:9090/api/v1/kv/keys --json '{{"key":"a","value":1}}'; within 20 status_has ^OK
         exits_with 13 in_terminal 'aegis-updates rollback' 0 > screen; cat screen
-        grep -x ' *aegis-updates rollback --accept-loss keys' screen; exits_with 1 grep -F '[y/N]' screen
+        grep -x ' *aegis-updates rollback --accept-loss keys,timeseries' screen; exits_with 1 grep -F '[y/N]' screen
         sed -i s/RUST_LOG=info/RUST_LOG=warn/ /etc/systemd/system/aegis-axonml.service; systemctl daemon-reload; sleep 2
         exits_with 10 in_terminal 'aegis-updates restart' 0 > screen; cat screen
         grep -x ' *aegis-updates restart --allow-drift' screen; exits_with 1 grep -F '[y/N]' screen
         sed -i s/RUST_LOG=warn/RUST_LOG=info/ /etc/systemd/system/aegis-axonml.service; systemctl daemon-reload
         aegis-updates node leave --yes; [ -z "$(pgrep -x aegis-updates)" ]; all_serve {NEW}"#
+    ));
+}
+
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn host_setups_node_in_memory_is_erased_only_with_consent() {
+    Layout::boot(Manager::Systemd, Some(9090)).run(&format!(
+        r#"points() {{ curl -fs localhost:9090/api/v1/timeseries/query --json '{{"metric": "temp"}}' | jq '.points_returned // 0'; }}
+        curl -fs localhost:9090/api/v1/timeseries/write --json '{{"metric": "temp", "value": 1}}'
+        aegis-updates adopt --set-up --yes
+        roll='aegis-updates roll {NEW} --file /releases/{NEW} {FAST}'
+        exits_with 10 $roll --yes > screen 2>&1; cat screen
+        grep -e '--nodes dashboard --accept-loss timeseries' screen
+        exits_with 3 in_terminal 'aegis-updates restart --nodes dashboard' 1
+        all_serve {OLD}; [ "$(points)" = 1 ]
+        echo erase | script -qec "$roll" /dev/null; all_serve {NEW}
+        aegis-updates plan show p-2 -o json | jq -e '.plan.data_policy.accept_loss == []'
+        aegis-updates plan show p-3 -o json | jq -e '.plan.data_policy.accept_loss == ["timeseries"]'"#
     ));
 }
 
@@ -167,7 +185,7 @@ fn host_setups_accepted_loss_of_tables_does_not_pause_the_roll() {
         for _ in {{1..40}}; do sql 'SELECT * FROM orders'; done
         aegis-updates adopt --set-up --yes
         until [ -e stop ]; do sql 'SELECT * FROM orders' || true; sleep 0.1; done > /dev/null 2>&1 &
-        aegis-updates --yes roll {NEW} --file /releases/{NEW} --nodes dashboard --accept-loss sql --soak 8s
+        aegis-updates --yes roll {NEW} --file /releases/{NEW} --nodes dashboard --accept-loss sql,timeseries --soak 8s
         touch stop; serves {NEW} 9090; exits_with 22 sql 'SELECT * FROM orders'"#
     ));
 }

@@ -71,23 +71,22 @@ impl<'a> KnownRefusal<'a> {
         note!("{advice}");
     }
 
-    /// Returns the other nodes, if the only objection is that some nodes have no data directory.
+    /// Splits the plan's nodes, if the only objection is that some have no data directory.
     pub(crate) fn without_nodes_in_memory(&self) -> Option<Omission> {
         let is_in_memory =
             |node: &&PreviewNode| !node.forecast.cannot_rehearse && !node.forecast.misses_writes;
         let typed = typed_arguments();
-        if self.others.is_empty()
-            || !self.refusing.iter().all(is_in_memory)
-            || !can_select_nodes(&typed)
-        {
+        if !self.refusing.iter().all(is_in_memory) || !can_select_nodes(&typed) {
             return None;
         }
+        let omitted_names = format_names(&names(&self.refusing));
         Some(Omission {
             nodes: NodeRef::names(self.others.iter().map(|it| &it.node)),
+            omitted: NodeRef::names(self.refusing.iter().map(|it| &it.node)),
             warning: format!(
-                "this plan leaves out {}, where a restart erases all data because there is no --data-dir",
-                format_names(&names(&self.refusing))
+                "this plan leaves out {omitted_names}, where a restart erases all data because there is no --data-dir"
             ),
+            omitted_names,
             advice: advice(&typed, &self.groups(), &[]),
         })
     }
@@ -108,7 +107,10 @@ impl<'a> KnownRefusal<'a> {
 
 /// A plan without the nodes that would refuse it.
 pub(crate) struct Omission {
+    /// Empty if every node would refuse it.
     pub nodes: Vec<NodeRef>,
+    pub omitted: Vec<NodeRef>,
+    pub omitted_names: String,
     pub warning: String,
     /// The commands for the omitted nodes.
     pub advice: String,

@@ -14,7 +14,7 @@ use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_model::plans::spec::Kind;
 
 use super::approval;
-use super::forecast::{KnownRefusal, warn_of_consent};
+use super::forecast::{KnownRefusal, Omission, warn_of_consent};
 use super::obstacles::StagingObstacle;
 use super::prompt::{is_up_to_date, previewed};
 use crate::exit::{Exit, Failure};
@@ -51,11 +51,15 @@ pub(crate) async fn run_plan(
     }
     let mut description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
     // A scope has its own approvers, so a list of nodes cannot replace it.
-    let can_narrow = will_ask(session) && body.kind == Kind::Update && body.scope.is_none();
+    let can_narrow = will_ask(session) && body.kind != Kind::Drain && body.scope.is_none();
     let omission = KnownRefusal::find(&preview)
         .filter(|_| can_narrow)
         .and_then(|it| it.without_nodes_in_memory());
-    if let Some(omission) = &omission {
+    // The omitted nodes get a plan of their own, for which the command must wait and needs another key.
+    let can_erase =
+        confirm::is_interactive(session) && !detach && session.globals.idempotency_key.is_none();
+    let erasable = omission.as_ref().filter(|_| can_erase);
+    if let Some(omission) = omission.as_ref().filter(|it| !it.nodes.is_empty()) {
         body.nodes = Some(omission.nodes.clone());
         preview = session.client.preview_plan(&body).await?;
         preview.cautions.push(omission.warning.clone());
@@ -67,6 +71,11 @@ pub(crate) async fn run_plan(
     {
         obstacle.report();
         return Ok(Exit::PlanFailed);
+    }
+    if let Some(omission) = erasable.filter(|it| it.nodes.is_empty()) {
+        note!("{description}");
+        confirm::erase_or_leave_out(&omission.omitted_names, false)?;
+        return erase(session, body, omission).await;
     }
     let refusal = KnownRefusal::find(&preview);
     if let Some(refusal) = refusal.as_ref().filter(|_| will_ask(session)) {
@@ -92,7 +101,13 @@ pub(crate) async fn run_plan(
         &body.accept_loss,
         &Vec::from_iter(nodes.map(|it| it.node.as_str())),
     );
-    confirm::yes_no(session, "Continue?")?;
+    let erasure = match erasable {
+        Some(omission) => {
+            let is_erased = confirm::erase_or_leave_out(&omission.omitted_names, true)?;
+            is_erased.then(|| body.clone())
+        }
+        None => confirm::yes_no(session, "Continue?").map(|()| None)?,
+    };
     let Some(id) = create_and_execute(session, body, &preview, detach).await? else {
         return Ok(Exit::NeedsOperator);
     };
@@ -104,9 +119,26 @@ pub(crate) async fn run_plan(
         refusal.print_advice();
     }
     if let Some(omission) = omission.filter(|_| exit == Exit::Reached && !detach) {
-        note!("{}", omission.advice);
+        match erasure {
+            Some(body) => return erase(session, body, &omission).await,
+            None => note!("{}", omission.advice),
+        }
     }
     Ok(exit)
+}
+
+/// Runs a plan for the omitted nodes alone, so that the consent to erase them covers no other node.
+async fn erase(session: &Session, mut body: CreatePlan, omission: &Omission) -> CommandResult {
+    body.nodes = Some(omission.omitted.clone());
+    let preview: Preview = session.client.preview_plan(&body).await?;
+    let nodes = preview.waves.iter().flatten();
+    let models = BTreeSet::from_iter(nodes.flat_map(|it| it.forecast.erases.iter().cloned()));
+    body.accept_loss.extend(models);
+    let preview: Preview = session.client.preview_plan(&body).await?;
+    match create_and_execute(session, body, &preview, false).await? {
+        Some(id) => follow(session, &id, false).await,
+        None => Ok(Exit::NeedsOperator),
+    }
 }
 
 pub(crate) fn will_ask(session: &Session) -> bool {

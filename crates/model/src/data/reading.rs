@@ -114,7 +114,7 @@ pub enum Amount {
     ChangesSince(CopyId),
     /// The records that the process has failed to write to its files.
     Unsaved,
-    /// The model is in use, but could not be counted.
+    /// The model may have records, and could not be counted.
     Uncounted,
 }
 
@@ -443,7 +443,7 @@ impl fmt::Display for Loss {
                 f,
                 "{model}: the database has failed to save its latest records"
             ),
-            Amount::Uncounted => write!(f, "{model}: in use, but it cannot be counted"),
+            Amount::Uncounted => write!(f, "{model}: records that cannot be counted"),
         }
     }
 }

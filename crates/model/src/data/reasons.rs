@@ -14,7 +14,6 @@ use super::reading::{Amount, Loss};
 use super::status::LostData;
 use crate::base::duration::{Millis, format_duration};
 use crate::base::text::format_names;
-use crate::forecast::UNCOUNTED_POINTS;
 use crate::plans::findings::{FindingKind, NodeFinding};
 
 /// Measured times are rounded up to this, so that similar nodes report the same finding.
@@ -205,7 +204,7 @@ pub enum Finding {
     #[error("not checked after the restart, because {0}")]
     NotCompared(DataError),
     /// What cannot be counted is not empty (R26).
-    #[error("not fully checked: {UNCOUNTED_POINTS}")]
+    #[error("not fully checked: without --data-dir, unregistered metrics cannot be counted")]
     InMemory,
     /// The count fell, and clients or expiry explain it. If the records were unsaved instead, this
     /// names the tables or collections of a `Lost`.

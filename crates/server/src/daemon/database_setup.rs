@@ -30,7 +30,7 @@ pub(super) async fn warnings(config: &Config, pid: Option<u32>) -> Vec<String> {
 pub(super) fn memory_warning(pid: u32) -> Option<&'static str> {
     let line = CommandLine::of(&Launch::from_pid(pid)?);
     line.data_dir.is_none().then_some(
-        "the database has no --data-dir, so a reboot or any restart erases its data. While it holds data, a roll \
+        "the database has no --data-dir, so a reboot or any restart erases its data. A plan \
          that includes it needs `--accept-loss`",
     )
 }

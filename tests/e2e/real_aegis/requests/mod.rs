@@ -25,12 +25,6 @@ async fn every_request_works_on_the_new_version() {
     send_every_request(NEW).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs aegis-server: cargo xtask test --real"]
-async fn only_a_metric_with_points_is_unreplicated_data() {
-    series::only_a_metric_with_points_is_unreplicated_data(&Node::start(NEW, &[]).await).await;
-}
-
 async fn send_every_request(version: &'static str) {
     let node = &mut Node::start(version, &[]).await;
     control::secrets_and_shield_are_carried(node).await;
@@ -46,12 +40,16 @@ async fn send_every_request(version: &'static str) {
     series::unregistered_and_ageing_metrics_are_counted(node).await;
     series::recompressed_blocks_are_unread_by_the_old_version(node).await;
     series::points_are_unsaved_only_if_saves_fail(node).await;
-    series::unregistered_metric_is_found_without_files(node).await;
     control::secret_that_is_deleted_during_the_import_stays_deleted(node).await;
     control::backup_is_encrypted_if_the_server_has_a_key(node).await;
     control::login_is_repeated_and_follows_its_file(node).await;
 
-    let mut unsent = routes::unsent(&node.proxy().paths);
+    let empty = Node::start(version, &[]).await;
+    series::only_a_metric_with_points_is_unreplicated_data(&empty).await;
+
+    let mut paths = node.proxy().paths.clone();
+    paths.extend_from_slice(&empty.proxy().paths);
+    let mut unsent = routes::unsent(&paths);
     unsent.retain(|route| !is_route_of_later_model(route));
     assert_eq!(unsent, [""; 0]);
 }

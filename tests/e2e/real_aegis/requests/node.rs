@@ -170,19 +170,6 @@ impl Node {
         self.read(Server::Trial, models).await
     }
 
-    /// Counts as the daemon does if the server has no data directory.
-    pub async fn count_without_files(&self) -> Reading {
-        let context = Context {
-            server: Server::Trial,
-            known: KnownItems::default(),
-            graph: None,
-            not_before: None,
-            unix_ms: unix_ms(),
-        };
-        let counted = self.adapter.count(&context, async { Ok(None) }).await;
-        counted.unwrap().0
-    }
-
     async fn read(&self, server: Server, models: &[&str]) -> Reading {
         let context = Context {
             server,

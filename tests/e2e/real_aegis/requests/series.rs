@@ -23,25 +23,6 @@ pub async fn only_a_metric_with_points_is_unreplicated_data(node: &Node) {
     assert!(node.aegis().has_unreplicated_data().await);
 }
 
-pub async fn unregistered_metric_is_found_without_files(node: &Node) {
-    write(node, "recent", 0).await;
-    node.post("timeseries/query", json!({ "metric": "unused" }))
-        .await;
-    let reading = node.count_without_files().await;
-    assert_eq!(reading.count(MODEL, "recent"), Some(1));
-    assert!(!reading.items(MODEL).unwrap().contains_key("unused"));
-
-    // These push its name out of the log of activities.
-    for _ in 0..1000 {
-        node.post("timeseries/query", json!({ "metric": "unused" }))
-            .await;
-    }
-    assert_eq!(
-        node.count_without_files().await.count(MODEL, "recent"),
-        Some(1)
-    );
-}
-
 pub async fn unregistered_and_ageing_metrics_are_counted(node: &mut Node) {
     node.post(
         "timeseries/metrics",

@@ -87,7 +87,6 @@ pub struct Aegis {
     /// The models that the operator has added to the built-in ones.
     inventory: BTreeMap<String, super::http::Counter>,
     own_statements: count::statements::OwnStatements,
-    recent_metrics: count::RecentMetrics,
 }
 
 impl Aegis {
@@ -140,7 +139,6 @@ impl Aegis {
             fence_marker: None,
             inventory: BTreeMap::new(),
             own_statements: Default::default(),
-            recent_metrics: Default::default(),
         })
     }
 

@@ -32,6 +32,7 @@ use aegis_updates_model::data::{
     Action, Amount, CopyId, CopyInfo, CopyKind, DataError, DataTask, Finding, Loss, Objection,
     Reading, Restore, Start, Storage, merge, models_of, newest,
 };
+use aegis_updates_model::forecast::POINTS_MODEL;
 
 use crate::data::evidence::{Facts, Live, Situation, Stop, lost_with_process};
 
@@ -117,8 +118,23 @@ fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop
     let unsaved = unsaved.map(|it| Loss::new(it, Amount::Unsaved)).collect();
     let survivors = start.survivors.as_ref().or(facts.survivors());
     let in_memory = lost_with_process(facts, survivors.unwrap_or(&BTreeSet::new()));
-    let losses = merge(merge(losses, unsaved), in_memory);
+    let losses = add_uncounted_points(facts, merge(merge(losses, unsaved), in_memory));
     Ok(Proposal { losses, start })
+}
+
+/// Adds the points of unregistered metrics, which no count of a database without a data directory
+/// shows. Such a database is therefore never taken for empty.
+///
+/// They alone do not block an automatic rollback, or a failed release could never be replaced. If that
+/// rollback is refused anyway, the consent that it asks for must include them.
+fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
+    let may_have_points = facts.layout.storage == Storage::Memory
+        && facts.situation == Situation::Verified
+        && facts.live != Live::Stopped;
+    if !may_have_points || facts.task.policy.recovery && losses.is_empty() {
+        return losses;
+    }
+    merge(losses, vec![Loss::new(POINTS_MODEL, Amount::Uncounted)])
 }
 
 /// Returns the proposed start if the policy accepts every loss.

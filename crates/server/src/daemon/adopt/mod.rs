@@ -381,7 +381,7 @@ fn generate(
         // Probe commands run as this user, under any process manager.
         set_string(&mut database_table, "user", &detected.user);
     } else if data_dir.is_none() {
-        summary.push("warning: it has no --data-dir, so any restart loses all its data. A roll that would lose any needs `--accept-loss`.".to_owned());
+        summary.push("warning: it has no --data-dir, so any restart loses all its data. A plan that includes it needs `--accept-loss`.".to_owned());
     }
     // With the built-in supervisor, the data directory is already in the configured arguments.
     if let Some(data_dir) = data_dir.filter(|_| database.manager.is_service()) {

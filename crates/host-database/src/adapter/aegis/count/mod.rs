@@ -7,7 +7,6 @@ mod built_in;
 mod keys;
 pub(super) mod listing;
 pub(crate) mod models;
-mod recent_metrics;
 mod requests;
 mod series;
 pub(super) mod statements;
@@ -27,7 +26,6 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep_until};
 
 use self::models::{CONSENT, DOCUMENTS, GRAPH, KEYS, Model, ROLES, SERIES, SQL, USERS};
-pub(super) use self::recent_metrics::RecentMetrics;
 pub use self::requests::next_forwarded_for;
 pub(crate) use self::requests::{bad_response, encode_path_segment, with_count_options};
 pub use self::tables::live_rows::RowCounter;
@@ -127,7 +125,7 @@ impl Aegis {
         };
         // The counts follow the survey, or the file of a new collection would look unread.
         let others = async {
-            let survey = survey.await?.unwrap_or_else(Survey::in_memory);
+            let survey = survey.await?.unwrap_or_default();
             context.wait_if_early().await;
             let reading = self.count_surveyed(&survey, context).await?;
             Ok::<_, DataError>((reading, survey))

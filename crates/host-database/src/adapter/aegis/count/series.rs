@@ -1,6 +1,6 @@
 //! Counts and lists the points of time series. A query needs a metric's name and returns only the
 //! last 24 hours, so the names of unregistered metrics and the form of older points come from the
-//! file. Without a file, `recent_metrics` finds some of the names.
+//! file. Without a file, the points of unregistered metrics cannot be counted.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -26,6 +26,12 @@ const WINDOW_SECONDS: u64 = 20 * 60 * 60;
 /// The period that a query without a range returns.
 const DAY_SECONDS: u64 = 24 * 60 * 60;
 const CONCURRENT_QUERIES: usize = 4;
+const ACTIVITIES_PATH: &str = "/api/v1/admin/activities?limit=1000";
+
+#[derive(Deserialize)]
+struct Activity {
+    description: String,
+}
 
 #[derive(Deserialize)]
 struct Series {
@@ -63,11 +69,7 @@ impl Aegis {
             .unwrap_or_default();
         let mut existing = self.registered_metrics().await?;
         existing.extend(stored.points.keys().cloned());
-        let mut candidates = context.known.metrics.clone();
-        if survey.is_in_memory {
-            candidates.extend(self.find_recent_metrics().await?);
-        }
-        let names = Vec::from_iter(existing.union(&candidates));
+        let names = Vec::from_iter(existing.union(&context.known.metrics));
         let mut spans = Vec::new();
         for names in names.chunks(CONCURRENT_QUERIES) {
             spans.extend(
@@ -94,10 +96,6 @@ impl Aegis {
             reading.unsaved.extend((saves_fail && is_ahead).then(model));
             items.insert(name.clone(), span.count);
         }
-        if survey.is_in_memory {
-            self.recent_metrics
-                .remember(items.keys().cloned().collect());
-        }
         if stored.is_recompressed && !self.can_recompress().await? {
             let blocks = format!("the compressed blocks of {SERIES_FILE}");
             reading.unread_files.insert(model(), [blocks].into());
@@ -105,7 +103,18 @@ impl Aegis {
         Ok(Count::Approximate(items))
     }
 
-    /// Whether a metric that can be named without the files has a point in the last 24 hours.
+    /// Returns the metrics that the server's last 1,000 operations have written.
+    async fn find_recent_metrics(&self) -> Result<BTreeSet<String>, DataError> {
+        let add = |names: &mut BTreeSet<String>, activity: Activity| {
+            let metric = activity.description.strip_prefix("Write timeseries: ");
+            names.extend(metric.map(str::to_owned));
+        };
+        let response = self.stream(ACTIVITIES_PATH, None).await?;
+        json_stream::fold(response, "", BTreeSet::new(), add).await
+    }
+
+    /// Whether a metric that can be named without the files has a point in the last 24 hours. `false`
+    /// does not show that the server has none.
     pub(super) async fn has_recent_points(&self) -> bool {
         let (registered, recent) =
             tokio::join!(self.registered_metrics(), self.find_recent_metrics());

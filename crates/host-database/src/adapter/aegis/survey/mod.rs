@@ -59,9 +59,6 @@ pub struct Survey {
     pub vault_emptied_unix_ms: Option<u64>,
     /// The size of the file of the secrets.
     pub vault_bytes: Option<u64>,
-    /// The database has no data directory, so there was nothing to survey.
-    #[serde(skip)]
-    pub(super) is_in_memory: bool,
     /// The vault's key is stored, so Aegis itself keeps the secrets across a restart.
     pub has_vault_key: bool,
     /// The entries of the data directory that no model claims.
@@ -78,13 +75,6 @@ enum Json {
 }
 
 impl Survey {
-    pub(super) fn in_memory() -> Self {
-        Self {
-            is_in_memory: true,
-            ..Self::default()
-        }
-    }
-
     /// `model_files` has the paths of each model. Blocking.
     pub fn read(
         data: &DataDir,
