@@ -384,4 +384,7 @@ pub struct Drain {
     pub ttl: String,
     #[schema(value_type = Option<Strategy>)]
     pub strategy: Option<Value>,
+    /// The data models that stopping the database may lose. The drain fails if it would lose any other.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_loss: Vec<String>,
 }

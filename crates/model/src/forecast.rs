@@ -32,6 +32,9 @@ pub struct Forecast {
     /// The data models that a restart erases, because the database has no data directory. They always
     /// include `timeseries`, which cannot be counted there.
     pub erases: BTreeSet<String>,
+    /// The data models whose loss a drain must accept. Null in the preview of another kind of plan, and if
+    /// the host has not completed its check in time.
+    pub drain_loses: Option<BTreeSet<String>>,
     /// The kinds of data that a restart loses without needing consent, such as logins.
     pub forgets: Vec<String>,
     /// The addresses in the database's `--peers` that belong to no node of the cluster.
@@ -163,19 +166,24 @@ impl Forecast {
         // Only the host knows which models `other-files` includes.
         self.erases
             .retain(|model| !policy.accepts(model) && !policy.accepts(OTHER_FILES));
+        if let Some(models) = &mut self.drain_loses {
+            models.retain(|model| !policy.accepts(model));
+        }
         self.cannot_rehearse &= !policy.skip_rehearsal;
         self.misses_writes &= !policy.accepts(REPLICATED_WRITES);
         self
     }
 
     pub fn is_refusal(&self) -> bool {
-        !self.erases.is_empty() || self.cannot_rehearse || self.misses_writes
+        self.cannot_rehearse || self.losses().next().is_some()
     }
 
     /// Returns the models that the plan would have to accept the loss of.
     pub fn losses(&self) -> impl Iterator<Item = &str> {
-        let erased = self.erases.iter().map(String::as_str);
-        erased.chain(self.misses_writes.then_some(REPLICATED_WRITES))
+        let models = self.erases.iter().chain(self.drain_loses.iter().flatten());
+        models
+            .map(String::as_str)
+            .chain(self.misses_writes.then_some(REPLICATED_WRITES))
     }
 
     /// Returns the warnings that apply to every kind of plan that restarts the node.
@@ -253,6 +261,7 @@ mod tests {
             forgets: Vec::new(),
             outside_peers: Vec::new(),
             erases: ["kv".to_owned()].into(),
+            drain_loses: None,
             cannot_rehearse: true,
             cannot_delegate: false,
             misses_writes: true,

@@ -169,6 +169,9 @@ fn host_setups_node_in_memory_is_erased_only_with_consent() {
         exits_with 10 $roll --yes > screen 2>&1; cat screen
         grep -e '--nodes dashboard --accept-loss timeseries' screen
         exits_with 3 in_terminal 'aegis-updates restart --nodes dashboard' 1
+        exits_with 10 aegis-updates cluster can-stop dashboard --wait
+        exits_with 10 aegis-updates node drain dashboard --reason test --wait --yes
+        aegis-updates cluster can-stop axonml
         all_serve {OLD}; [ "$(points)" = 1 ]
         echo erase | script -qec "$roll" /dev/null; all_serve {NEW}
         aegis-updates plan show p-2 -o json | jq -e '.plan.data_policy.accept_loss == []'

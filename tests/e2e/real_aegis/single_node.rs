@@ -97,6 +97,17 @@ async fn transit_key_needs_consent(node: &Node, expected: &Expected) {
     let key = json!({ "name": "orders" });
     node.client.post("vault/transit/keys", key).await.unwrap();
     assert_output(&node.restart("").await, FAILED, &[NEEDS_CONSENT]);
+    let advice = "node drain n1 --reason maintenance --allow-downtime --accept-loss vault";
+    assert_output(
+        &node.run_plan("cluster can-stop n1").await,
+        FAILED,
+        &[advice],
+    );
+    assert_output(
+        &node.run_plan(DRAIN).await,
+        FAILED,
+        &["--accept-loss vault"],
+    );
     let accepted = node.restart("--accept-loss vault").await;
     assert_output(&accepted, 0, &["accepted loss of vault", CARRIED_ALL]);
     expected.assert_kept(node, "after the restart").await;
@@ -108,6 +119,7 @@ async fn drain_keeps_secrets_across_a_restart(node: &Node, expected: &Expected) 
         "You can reboot the host now",
     ];
     assert_output(&node.run_plan(DRAIN).await, 0, &notes);
+    assert_output(&node.run_plan("cluster can-stop n1").await, 0, &[]);
     let doctor = format!("doctor --config {}", node.path("config.toml").display());
     let checks = node.run_json(&doctor).await["checks"].to_string();
     assert!(
@@ -173,8 +185,14 @@ async fn secrets_that_are_not_exported_need_consent(node: &mut Node) {
         "add --accept-loss consent,vault",
     ];
     assert_output(&node.restart("").await, FAILED, &phrases);
+    assert_output(&node.run_plan(DRAIN).await, FAILED, &phrases);
+    let consent = "--accept-loss consent,vault";
     let warnings = ["A reboot can still lose data", "the vault is sealed"];
-    assert_output(&node.run_plan(DRAIN).await, 0, &warnings);
+    assert_output(
+        &node.run_plan(&format!("{DRAIN} {consent}")).await,
+        0,
+        &warnings,
+    );
 }
 
 /// Adds records that only a comparison of values protects, and records that may differ harmlessly

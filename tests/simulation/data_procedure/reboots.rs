@@ -3,7 +3,14 @@
 use aegis_updates_node::data::procedure::RebootNote;
 use aegis_updates_testbed::simulation::data::database::Rows;
 
+use super::memory::{needed_consent, start_in_memory};
 use super::*;
+
+/// Returns the consent that a drain needs, if it accepts these models.
+fn check_stop(host: &mut ModelHost<'_>, accepted: &[String]) -> Vec<String> {
+    let policy = DataPolicy::new(accepted, false).unwrap();
+    needed_consent(complete(procedure::check_stop(host, &policy)))
+}
 
 fn drain(host: &mut ModelHost<'_>) -> Vec<RebootNote> {
     complete(procedure::export_for_reboot(host)).unwrap()
@@ -87,5 +94,39 @@ fn interrupted_export_fails() {
         put(host, VAULT, 1);
         host.host.data.stalled_until_ms = u64::MAX;
         complete(procedure::export_for_reboot(host)).unwrap_err();
+    });
+}
+
+#[test]
+fn stop_needs_consent_only_for_secrets_that_cannot_be_exported() {
+    for can_export in [true, false] {
+        let config = DataConfig {
+            can_export,
+            ..DataConfig::default()
+        };
+        with_host(config, |host| {
+            put(host, VAULT, 1);
+            put(host, "keys", 1);
+            let records = host.host.data.records.clone();
+            let needed = check_stop(host, &[]);
+            assert_eq!(needed, (!can_export).then_some(VAULT).as_slice());
+            assert_eq!(check_stop(host, &needed), [""; 0]);
+            assert_eq!(host.host.data.records, records);
+            assert!(host.host.data.export.is_empty());
+        });
+    }
+}
+
+#[test]
+fn stop_of_a_node_in_memory_needs_the_consent_of_its_restart() {
+    with_host(DataConfig::default(), |host| {
+        start_in_memory(host);
+        put(host, "keys", 1);
+        let needed = check_stop(host, &[]);
+        assert_eq!(needed, ["keys", "timeseries"]);
+        assert_eq!(check_stop(host, &needed[..1]), needed);
+        assert_eq!(check_stop(host, &needed), [""; 0]);
+        let restart = complete(procedure::rehearse(host, &update_to("new")));
+        assert_eq!(needed_consent(restart), needed);
     });
 }

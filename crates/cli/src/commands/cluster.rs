@@ -143,7 +143,7 @@ pub enum ClusterVerb {
     /// Check whether a host can be restarted now
     ///
     /// Run this before you install a new package or kernel. Exits with status 0 if the host can be
-    /// restarted, and 3 if it cannot.
+    /// restarted, 3 if the cluster cannot spare it now, and 10 if stopping its database may lose data.
     CanStop {
         /// Node that runs on the host
         #[arg(value_parser = node_name::as_text)]

@@ -47,6 +47,12 @@ pub struct DrainArgs {
     /// keep waiting. After --timeout, the command exits with status 3.
     #[arg(long)]
     wait: bool,
+    /// Proceed even if stopping the database would lose data in these models
+    ///
+    /// Takes the same comma-separated list as `restart --accept-loss`. It does not change a drain
+    /// that is in progress.
+    #[arg(long, value_name = "MODEL", value_delimiter = ',')]
+    accept_loss: Vec<String>,
     #[command(flatten)]
     strategy: StrategyArgs,
 }
@@ -72,7 +78,8 @@ pub(crate) async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
         );
         return Ok(Exit::Reached);
     }
-    let body = drain_request(&node, duration, strategy_json(&args.strategy));
+    let mut body = drain_request(&node, duration, strategy_json(&args.strategy));
+    body.accept_loss = args.accept_loss;
     let describe = |preview: &Preview| describe_preview(preview, &node, duration);
     if !args.wait {
         // `false`: do not detach, but follow the plan until the node is drained.

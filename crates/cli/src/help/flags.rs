@@ -106,6 +106,7 @@ const CONFIRMING: &[&str] = &[
 const DRAIN_FLAGS: &[&str] = &[
     "for",
     "wait",
+    "accept-loss",
     "allow-downtime",
     "min-available",
     "drain-grace",

@@ -67,8 +67,19 @@ impl<'a> KnownRefusal<'a> {
     }
 
     pub(crate) fn print_advice(&self) {
-        let advice = advice(&typed_arguments(), &self.groups(), &names(&self.others));
-        note!("{advice}");
+        let typed = typed_arguments();
+        let is_drain = |node: &&PreviewNode| node.forecast.drain_loses.is_some();
+        match self.refusing.iter().any(is_drain) {
+            true => self.print_drain_advice(&command_without(&typed, &[])),
+            false => note!("{}", advice(&typed, &self.groups(), &names(&self.others))),
+        }
+    }
+
+    /// Prints the `node drain` command with the consent that its one node needs.
+    pub(crate) fn print_drain_advice(&self, command: &str) {
+        for (flags, nodes) in self.groups() {
+            note!("To proceed {}", flags.describe(&nodes, command.to_owned()));
+        }
     }
 
     /// Splits the plan's nodes, if the only objection is that some have no data directory.

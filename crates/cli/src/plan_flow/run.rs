@@ -78,7 +78,9 @@ pub(crate) async fn run_plan(
         return erase(session, body, omission).await;
     }
     let refusal = KnownRefusal::find(&preview);
-    if let Some(refusal) = refusal.as_ref().filter(|_| will_ask(session)) {
+    // A host refuses a drain only once its node is out of rotation.
+    let stops_early = will_ask(session) || body.kind == Kind::Drain;
+    if let Some(refusal) = refusal.as_ref().filter(|_| stops_early) {
         return Ok(refusal.report());
     }
     note!("{description}");

@@ -6,6 +6,8 @@
 
 use aegis_updates_host_os::{run_blocking, start_lock, step_span};
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::reasons::Objection;
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_node::host_machine::{
     DataCopy, DataEffect, EffectOutput, Failure, FailureKind, LaunchConfig, Restore,
 };
@@ -13,8 +15,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::Executor;
 use super::failures::process_failure;
+use crate::protection::reboot;
 
 impl Executor {
+    /// Returns why this host would refuse a drain that accepts no loss.
+    pub async fn preview_drain(&self) -> Result<(), Objection> {
+        let Some(protector) = &self.protector else {
+            return Ok(());
+        };
+        Box::pin(reboot::check_stop(protector, &DataPolicy::default()))
+            .await
+            .map(drop)
+    }
+
     /// Runs one step of the data checks. Does nothing if they are disabled.
     pub(super) async fn run_data_effect(
         &self,

@@ -1,11 +1,13 @@
-//! Exports the secrets of a node that an operator has drained, and names what a reboot still loses.
+//! Prepares a node that an operator has drained for its stop: requires consent for what that would lose,
+//! exports the secrets, and names what a reboot still loses.
 
 use std::time::Duration;
 
 use aegis_updates_host_os::is_local_address;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::reasons::Finding;
+use aegis_updates_model::data::reasons::{Finding, Objection};
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_node::data::procedure::{self, RebootNote};
 use aegis_updates_node::host_machine::{DataOutcome, EffectOutput, Failure, FailureKind};
@@ -24,24 +26,50 @@ pub(crate) async fn prepare(
     protector: &Protector,
     time_limit: Millis,
 ) -> Result<EffectOutput, Failure> {
-    let prepared = timeout(time_limit.as_duration(), export(protector)).await;
-    let timed_out = |_| Err(DataError::failed(format!("timed out after {time_limit}")));
-    prepared.unwrap_or_else(timed_out).map_err(|why| {
-        let kind = match why.is_disk_full() {
-            true => FailureKind::DiskFull,
-            false => FailureKind::Transient,
-        };
-        Failure::new(kind, format!("the export of the secrets failed: {why}"))
-    })
+    if let Ok(aegis) = protector.site.adapter.as_aegis() {
+        aegis.retry_login();
+    }
+    let intent = protector.site.link.applied().and_then(|it| it.intent);
+    let policy = intent.and_then(|it| it.data_policy).unwrap_or_default();
+    let steps = async {
+        let accepted = Box::pin(check_stop(protector, &policy))
+            .await
+            .map_err(Failure::from)?;
+        let mut output = export(protector).await.map_err(export_failure)?;
+        if let EffectOutput::Data(outcome) = &mut output {
+            outcome.notes.extend(accepted.iter().map(NodeFinding::from));
+        }
+        Ok::<_, Failure>(output)
+    };
+    let prepared = timeout(time_limit.as_duration(), steps).await;
+    prepared
+        .map_err(|_| export_failure(DataError::failed(format!("timed out after {time_limit}"))))?
+}
+
+fn export_failure(why: DataError) -> Failure {
+    let kind = match why.is_disk_full() {
+        true => FailureKind::DiskFull,
+        false => FailureKind::Transient,
+    };
+    Failure::new(kind, format!("the export of the secrets failed: {why}"))
+}
+
+/// Decides whether an operator may stop the database. A drain and its preview both ask this.
+pub(crate) async fn check_stop(
+    protector: &Protector,
+    policy: &DataPolicy,
+) -> Result<Vec<Finding>, Objection> {
+    let adapter = &protector.site.adapter;
+    if adapter.as_aegis().is_err() || adapter.is_countable().await == Some(false) {
+        return Ok(Vec::new());
+    }
+    let mut session = Session::new(protector, protector.state_file.lock().await?);
+    procedure::check_stop(&mut session, policy).await
 }
 
 async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     let site = &protector.site;
-    let Ok(aegis) = site.adapter.as_aegis() else {
-        return Ok(EffectOutput::Nothing);
-    };
-    aegis.retry_login();
-    if site.adapter.is_countable().await == Some(false) {
+    if site.adapter.as_aegis().is_err() || site.adapter.is_countable().await == Some(false) {
         return Ok(EffectOutput::Nothing);
     }
     let mut session = Session::begin(protector).await?;

@@ -107,6 +107,10 @@ pub enum Action {
     Rollback,
     /// An update to a release that does not read stored records.
     BadRelease,
+    /// The stop that an operator makes during a drain.
+    Stop,
+    /// That stop, for a database that has no data directory.
+    StopInMemory,
 }
 
 /// What an operator has to add to allow a loss.
@@ -323,13 +327,15 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
             "Consent covers the whole plan, so use --nodes to give this node its own. "
         }
         Action::Rollback => "Use --accept-loss-on NODE to limit consent to this node. ",
-        Action::BadRelease => "",
+        Action::BadRelease | Action::Stop | Action::StopInMemory => "",
     };
     let losses = join(losses, "; ");
     let subject = match action {
         Action::Restart => "the restart",
         Action::RestartInMemory => "the database runs without --data-dir, so the restart",
         Action::Rollback => "the rollback",
+        Action::Stop => "stopping the database",
+        Action::StopInMemory => "the database runs without --data-dir, so stopping it",
         Action::BadRelease => {
             let models = join(&consent.models, ",");
             return format!(
@@ -338,7 +344,11 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
             );
         }
     };
-    format!("{subject} would lose data ({losses}). {advice}{consent}")
+    let command = match action {
+        Action::Stop | Action::StopInMemory => " to the drain",
+        _ => "",
+    };
+    format!("{subject} would lose data ({losses}). {advice}{consent}{command}")
 }
 
 fn skip_advice(why: &DataError) -> &'static str {

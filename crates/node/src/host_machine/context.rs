@@ -17,8 +17,8 @@ use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use super::part::SwapPart;
 use super::{
-    data_checks, data_loss, exit_rollback, isolation, permits, probes, reports, restore, revert,
-    statements, work,
+    data_checks, data_loss, drain, exit_rollback, isolation, permits, probes, reports, restore,
+    revert, statements, work,
 };
 
 /// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
@@ -112,7 +112,7 @@ impl StepContext<'_> {
             Input::Repaired { detail } => {
                 reports::report(self, Report::Noticed(Notice::ActedIsolated { detail }));
             }
-            Input::DataLost(lost) => reports::report(self, Report::Noticed(Notice::DataLost(lost))),
+            Input::DataLost(lost) => drain::report_unless_accepted(self, lost),
             Input::CrashChecked(outcome) => data_checks::report_outcome(self, outcome),
             Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
             Input::SkippedWaits(waits) => self.memory.skipped_waits = waits,

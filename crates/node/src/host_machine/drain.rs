@@ -9,8 +9,9 @@
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::intent::Goal;
-use aegis_updates_model::fleet::observation::{IntentResult, Report};
+use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::deadlines::InFlight;
 use aegis_updates_model::plans::findings::NodeFinding;
@@ -29,7 +30,7 @@ use crate::data::procedure::RebootNote;
 
 /// Takes the node out of rotation: fails readiness, waits up to `drain_grace`
 /// for load balancers to notice, drains, and waits for client connections to close. An
-/// operator's drain then exports the secrets.
+/// operator's drain then checks what a stop would lose, and exports the secrets.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -93,12 +94,28 @@ pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
 
 /// Reports the failure, because the drain of an unhealthy database continues without its export.
 pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
+    if failure.is_refusal {
+        return;
+    }
     let note = RebootNote::NotExported(DataError::failed(&failure.detail));
     report_notes(
         context,
         vec![NodeFinding::notice(&note)],
         Some(note.outlook()),
     );
+}
+
+/// Reports a loss that no restart of a plan has caused, unless the drain in progress has accepted it.
+pub(super) fn report_unless_accepted(context: &mut StepContext, lost: LostData) {
+    let drain = context
+        .work()
+        .filter(|work| work.intent.goal == Goal::Drain && !work.is_answered());
+    let policy = drain.and_then(|work| work.intent.data_policy.as_ref());
+    let report = match policy.is_some_and(|policy| policy.accepts(&lost.model)) {
+        true => Report::data(vec![NodeFinding::notice(&lost)], false),
+        false => Report::Noticed(Notice::DataLost(lost)),
+    };
+    reports::report(context, report);
 }
 
 fn report_notes(context: &mut StepContext, notes: Vec<NodeFinding>, outlook: Option<Outlook>) {
@@ -126,6 +143,10 @@ fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failur
         && tolerates_timeout
     {
         return context.next_part();
+    }
+    // A database that hangs still holds the data that its stop would lose.
+    if failure.is_refusal && DrainPart::from(work.part) == DrainPart::Export {
+        return work::fail_with_effect_error(context, Step::Draining, Class::DrainFailed, failure);
     }
     handle_tolerable_failure(context, work, failure, Step::Draining, Class::DrainFailed)
 }

@@ -8,14 +8,14 @@
 use std::error::Error as _;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::{
-    Catalog, DataPreview, Forecaster, HostPaths, Neighbors, OFFSET_PAST_END, Piece, ReadinessState,
-    ReadinessSwitch, SINGLE_BINARY_RELEASE, has_no_peers, may_strand_writes, serve_piece,
-    shared_binary_warning, source_towards,
+    Catalog, DataPreview, Executor, Forecaster, HostPaths, Neighbors, OFFSET_PAST_END, Piece,
+    ReadinessState, ReadinessSwitch, SINGLE_BINARY_RELEASE, has_no_peers, may_strand_writes,
+    serve_piece, shared_binary_warning, source_towards,
 };
 use aegis_updates_host_database::{Adapter, Peer};
 use aegis_updates_host_managers::ProcessManager;
@@ -28,6 +28,7 @@ use aegis_updates_model::base::address::{host_and_port, port_of};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::plain_text;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::data::reasons::Objection;
 use aegis_updates_model::forecast::{Forecast, HostCaution};
 use aegis_updates_model::plans::origins::{Origins, archive_digest};
 use aegis_updates_model::releases::repository::Repository;
@@ -73,6 +74,8 @@ pub(crate) struct DaemonHost {
     pub data_preview: Option<DataPreview>,
     /// The copies of the data directory. `None` in the same case.
     pub catalog: Option<Catalog>,
+    /// Set once the agent runs. It is weak, because the executor refers to the member service.
+    pub executor: Arc<OnceLock<Weak<Executor>>>,
     pub neighbors: Neighbors,
     pub clients_wait: bool,
     pub carries_secrets: bool,
@@ -203,6 +206,13 @@ impl LocalHost for DaemonHost {
         Box::pin(async move {
             let launch = async { self.forecaster()?.launch().await }.await;
             source_towards(&database, launch.as_ref()).await
+        })
+    }
+
+    fn check_drain(&self) -> BoxFuture<'_, Option<Result<(), Objection>>> {
+        Box::pin(async move {
+            let executor = self.executor.get()?.upgrade()?;
+            Some(executor.preview_drain().await)
         })
     }
 
@@ -429,6 +439,7 @@ mod tests {
                 has_drain_hooks: false,
                 database: String::new(),
                 catalog: None,
+                executor: Arc::default(),
                 neighbors: Arc::new(Vec::new),
                 readiness: ReadinessSwitch::new(ReadinessState::Ready, ""),
                 paths: HostPaths {

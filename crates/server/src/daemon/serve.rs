@@ -5,13 +5,14 @@
 //! The database keeps running however the daemon stops.
 
 use std::future::pending;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use aegis_updates_cluster::state_machine::commands::{Command, RecoverCluster, UpdateAddresses};
 use aegis_updates_cluster::state_machine::state;
 use aegis_updates_host::{
-    Catalog, ClusterLink, DataPreview, HostPaths, LedgerFile, ReadinessState, ReadinessSwitch,
+    Catalog, ClusterLink, DataPreview, Executor, HostPaths, LedgerFile, ReadinessState,
+    ReadinessSwitch,
 };
 use aegis_updates_host_database::Adapter;
 use aegis_updates_host_os::{run_blocking, start_lock};
@@ -175,6 +176,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         ledger: ledger.clone(),
         initial_ledger,
         standby: &standby,
+        executor: &control.executor,
     };
     let outcome = tokio::select! {
         reason = fatal_errors.recv() => Err(Error::Fatal(reason.unwrap_or_default())),
@@ -246,6 +248,8 @@ struct ControlPlane {
     /// The latest health samples from the hosts.
     samples: Arc<SampleStore>,
     member_service: Arc<MemberService>,
+    /// See `DaemonHost::executor`.
+    executor: Arc<OnceLock<Weak<Executor>>>,
     /// Keeps the Raft thread alive.
     _raft_runtime: RaftRuntime,
 }
@@ -288,7 +292,9 @@ async fn start_control_plane(
         peer: config.listen.members_address(),
         insecure_plaintext: config.tls.is_none() && !config.listen.api.ip().is_loopback(),
     };
+    let executor = Arc::new(OnceLock::new());
     let host = local_host::DaemonHost {
+        executor: executor.clone(),
         readiness: readiness_switch.clone(),
         paths: executor_paths(config, dirs),
         addresses: UpdateAddresses {
@@ -336,6 +342,7 @@ async fn start_control_plane(
         replica,
         samples: sample_store,
         member_service,
+        executor,
         _raft_runtime: raft_runtime,
     })
 }

@@ -4,7 +4,7 @@
 //! process manager, and runs the agent's driver loop.
 
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use aegis_updates_host::{
@@ -42,6 +42,8 @@ pub(crate) struct Worker<'a> {
     pub initial_ledger: Ledger,
     /// Set once the agent runs, for the daemon's last step before it exits.
     pub standby: &'a OnceLock<Arc<Standby>>,
+    /// Set at the same time, for the preview of a drain.
+    pub executor: &'a OnceLock<Weak<Executor>>,
 }
 
 impl Worker<'_> {
@@ -97,9 +99,11 @@ impl Worker<'_> {
             .with_statement_check(!self.config.database.ignore_statements)
             .with_protector(protector)
             .with_neighbors(super::neighbors::of(self.config, self.config_path));
+        let effects = Arc::new(effects);
+        self.executor.get_or_init(|| Arc::downgrade(&effects));
         let driver = Driver {
             host: Host::new(self.initial_ledger),
-            effects: Arc::new(effects),
+            effects,
             link: self.link,
             readiness: self.readiness,
             clock: BootClock::read().map_err(Error::Clock)?,

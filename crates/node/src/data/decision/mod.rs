@@ -78,6 +78,22 @@ pub(super) fn decide_after_stop(facts: &Facts, start: &Start) -> Result<Start, S
     require_consent(facts, Proposal { losses, start })
 }
 
+/// Decides whether an operator may stop the database, and start the same binary on the same files.
+pub(super) fn decide_manual_stop(facts: &Facts) -> Result<Start, Stop> {
+    let erased = match facts.layout.storage {
+        Storage::Memory => without_directory(facts)?,
+        Storage::Directory | Storage::Unknown => Vec::new(),
+    };
+    let mut decided = require_consent(facts, keep_files(add_exit_losses(facts, erased, None)));
+    if let Err(Stop::Objection(Objection::WouldLose { action, .. })) = &mut decided {
+        *action = match facts.layout.storage {
+            Storage::Memory => Action::StopInMemory,
+            Storage::Directory | Storage::Unknown => Action::Stop,
+        };
+    }
+    decided
+}
+
 /// Returns the start that the task calls for, and what it would lose of the stored models.
 fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut proposed = match choose_restore(&facts.task, &facts.copies) {
@@ -108,7 +124,18 @@ fn propose_whole_copy(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
 /// Adds what any start can lose: files that no model explains, unsaved records, and memory.
 fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop> {
     let mut start = proposal.start;
-    let mut losses = merge(proposal.losses, other_files::losses(facts, &mut start)?);
+    let losses = merge(proposal.losses, other_files::losses(facts, &mut start)?);
+    let survivors = start.survivors.as_ref().or(facts.survivors());
+    let losses = add_exit_losses(facts, losses, survivors);
+    Ok(Proposal { losses, start })
+}
+
+/// Adds what ends with the running process. `survivors` are the models in memory that a trial has kept.
+fn add_exit_losses(
+    facts: &Facts,
+    mut losses: Vec<Loss>,
+    survivors: Option<&BTreeSet<String>>,
+) -> Vec<Loss> {
     // `Some` means that an export ran, even if it left nothing out. The target then need not read the
     // models in memory from the files. `lost_with_process` adds what was left out.
     if facts.left_by_export.is_some() {
@@ -116,10 +143,8 @@ fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop
     }
     let unsaved = facts.counted().into_iter().flat_map(|live| &live.unsaved);
     let unsaved = unsaved.map(|it| Loss::new(it, Amount::Unsaved)).collect();
-    let survivors = start.survivors.as_ref().or(facts.survivors());
     let in_memory = lost_with_process(facts, survivors.unwrap_or(&BTreeSet::new()));
-    let losses = add_uncounted_points(facts, merge(merge(losses, unsaved), in_memory));
-    Ok(Proposal { losses, start })
+    add_uncounted_points(facts, merge(merge(losses, unsaved), in_memory))
 }
 
 /// Adds the points of unregistered metrics, which no count of a database without a data directory

@@ -1,14 +1,18 @@
 //! Prepares a drained node for a restart that an operator makes, such as a reboot of its host.
 //!
-//! The host does not see that stop coming, so it exports the secrets in advance. `catch_up` imports
-//! them, as it does after a crash.
+//! The host does not see that stop coming, so it makes a restart's decision and exports the secrets in
+//! advance. `catch_up` imports them, as it does after a crash.
 
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::data::{DataError, Export, Loss, Storage};
+use aegis_updates_model::data::{DataError, DataTask, Export, Finding, Loss, Objection, Storage};
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::outlook::Outlook;
 
-use super::host::{DataHost, Process};
+use super::host::{DataHost, Process, Sampling};
+use super::questions::answer;
 use super::step::Step;
+use crate::data::decision::decide_manual_stop;
+use crate::data::evidence::Stage;
 
 /// What a reboot does to a drained node's data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -41,8 +45,35 @@ pub enum RebootNote {
     SharedHost(Vec<String>),
 }
 
+/// Fails if stopping the database would lose data that `policy` does not accept. It stores no records,
+/// and runs no trial.
+pub async fn check_stop(
+    host: &mut impl DataHost,
+    policy: &DataPolicy,
+) -> Result<Vec<Finding>, Objection> {
+    let mut step = Step::load(host).await?;
+    let process @ Process::Running(binary) = step.host.observe_process().await? else {
+        return Ok(Vec::new());
+    };
+    let is_countable = step.host.is_countable().await;
+    if !is_countable.unwrap_or(!step.records.is_uncountable()) {
+        return Ok(Vec::new());
+    }
+    let task = DataTask {
+        is_rollback: false,
+        policy: policy.clone(),
+        ..DataTask::recovery(binary)
+    };
+    let mut facts = step.observe(&task, process, Sampling::Once).await?;
+    // A rehearsal only finds out what an export would leave behind.
+    facts.stage = Stage::Rehearsal;
+    let (_, facts) = step.export_memory(facts).await?;
+    let (start, _) = answer(step.host, facts, decide_manual_stop).await?;
+    Ok(start.findings)
+}
+
 /// Exports what the database holds only in memory. Fails if another attempt may succeed. A refusal
-/// becomes a note instead, because the host must remain maintainable.
+/// becomes a note instead, because `check_stop` has required the consent for it.
 pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNote>, DataError> {
     let mut step = Step::load(host).await?;
     let Process::Running(_) = step.host.observe_process().await? else {

@@ -5,14 +5,16 @@
 //! result.
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::group::Group;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
 use aegis_updates_model::fleet::view::Replication;
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::progress::Step;
 
 use super::harness::{Harness, new, old, rollback, update};
-use crate::host_machine::{Failure, FailureKind};
+use crate::host_machine::{Failure, FailureKind, Input};
 
 /// Returns a host that an operator has drained.
 fn drained() -> Harness {
@@ -78,6 +80,46 @@ fn failed_export_fails_only_the_drain_of_a_healthy_database() {
                 .any(|it| matches!(it, Report::Data { .. }))
         );
     }
+}
+
+#[test]
+fn refused_stop_fails_the_drain_of_any_database() {
+    for is_healthy in [true, false] {
+        let mut harness = Harness::new();
+        harness
+            .unhealthy
+            .extend((!is_healthy).then(|| old().digest));
+        let refusal = Failure {
+            is_refusal: true,
+            ..Failure::new(FailureKind::Permanent, "would lose data")
+        };
+        harness.failures.push(("flush", refusal));
+        harness.apply_intent(Goal::Drain);
+        assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+        assert!(!harness.entered_steps().contains(&Step::Drained));
+        assert!(!harness.model.drained);
+    }
+}
+
+#[test]
+fn drain_accepts_only_the_named_losses_and_only_while_it_lasts() {
+    let lost = |model| LostData::new(model, None, LossCause::Restart);
+    let mut harness = Harness::new();
+    harness.commit_intent(Goal::Drain);
+    let policy = DataPolicy::new(&["keys".to_owned()], false).unwrap();
+    harness.applied.intent.as_mut().unwrap().data_policy = Some(policy);
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.run_for(30_000);
+    harness.send(Input::DataLost(lost("keys")));
+    harness.send(Input::DataLost(lost("vault")));
+    harness.applied.drain_over = true;
+    assert_eq!(harness.finish(), IntentResult::Undrained);
+    harness.send(Input::DataLost(lost("keys")));
+    harness.run_for(3_000);
+    let mut notices = harness.notices();
+    notices.retain(|it| matches!(it, Notice::DataLost(_)));
+    let expected = ["vault", "keys"].map(|model| Notice::DataLost(lost(model)));
+    assert_eq!(notices, expected.each_ref());
 }
 
 /// Maintenance such as a kernel update reboots the host and stops the database.

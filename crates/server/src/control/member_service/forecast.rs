@@ -1,11 +1,13 @@
 //! Adds to a plan preview the refusals that the hosts already know of.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use aegis_updates_api::member::Preview;
 use aegis_updates_api::preview::deduct_skipped_waits;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::data::reasons::Objection;
 use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::forecast::{Forecast, STRANDED_WRITES};
 use aegis_updates_model::plans::spec::{Kind, Spec};
@@ -25,6 +27,7 @@ const STORAGE_LIFETIME: Duration = Duration::from_secs(20);
 #[derive(Default)]
 pub(super) struct Caches {
     forecast: Cache<Forecast>,
+    drain: Cache<Option<Result<(), Objection>>>,
     is_in_memory: Cache<bool>,
     strands_writes: Cache<bool>,
 }
@@ -58,6 +61,48 @@ impl MemberService {
             .forecast
             .get(FORECAST_LIFETIME, Box::pin(fresh));
         timeout(CHECK_TIMEOUT, forecast).await.ok()
+    }
+
+    /// Returns the local host's decision about a drain that accepts no loss, or `None` if it has made none.
+    pub(crate) async fn check_drain(&self) -> Option<Result<(), Objection>> {
+        let cache = &self.forecasts.drain;
+        let decision = cache.get(FORECAST_LIFETIME, self.local_host.check_drain());
+        timeout(CHECK_TIMEOUT, decision).await.ok()?
+    }
+
+    /// Adds what the node's host would refuse the drain for.
+    async fn add_drain_losses(&self, state: &State, spec: &Spec, preview: &mut Preview) {
+        // The check takes the host's lock, which an active plan may need.
+        if preview.refused.is_some() {
+            return;
+        }
+        let Some(node) = preview.waves.iter_mut().flatten().next() else {
+            return;
+        };
+        let Some(member) = state.nodes.get(&node.node).map(|it| it.member) else {
+            return;
+        };
+        let decision = if member == self.replica.me() {
+            self.check_drain().await
+        } else {
+            let peers = self.replica.member().peer_client();
+            let response = client::request(&peers, member, wire::DRAIN_CHECK, &(), CHECK_TIMEOUT);
+            response.await.unwrap_or_default()
+        };
+        node.forecast.drain_loses = match &decision {
+            Some(Ok(())) => Some(BTreeSet::new()),
+            Some(Err(
+                Objection::WouldLose { consent, .. } | Objection::WouldMissWrites { consent, .. },
+            )) => Some(consent.models.clone()),
+            Some(Err(_)) | None => None,
+        };
+        node.forecast = std::mem::take(&mut node.forecast).under(&spec.data);
+        if let Some(Err(objection)) = decision
+            && (node.forecast.is_refusal() || node.forecast.drain_loses.is_none())
+        {
+            let caution = (node.node.as_str(), vec![objection.to_string()]);
+            preview.cautions.extend(group_cautions([caution]));
+        }
     }
 
     pub(crate) async fn has_no_peers(&self) -> bool {
@@ -112,7 +157,7 @@ impl MemberService {
         preview: &mut Preview,
     ) {
         if spec.kind() == Kind::Drain {
-            return;
+            return self.add_drain_losses(state, spec, preview).await;
         }
         let peers = self.replica.member().peer_client();
         let requests = preview.waves.iter_mut().flatten().map(async |node| {

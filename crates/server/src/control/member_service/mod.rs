@@ -31,6 +31,7 @@ use aegis_updates_host_release::{InspectRequest, TrustError, Upload, VerifiedRep
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::data::reasons::Objection;
 use aegis_updates_model::fleet::view::Sample;
 use aegis_updates_model::forecast::{Forecast, HostCaution};
 use aegis_updates_model::releases::repository::Repository;
@@ -78,6 +79,11 @@ pub trait LocalHost: Send + Sync + 'static {
     /// Returns the addresses from which this host connects to the database at `host:port`.
     fn sources_towards(&self, _database: String) -> BoxFuture<'_, Vec<SocketAddr>> {
         Box::pin(ready(Vec::new()))
+    }
+
+    /// Decides about a drain that accepts no loss. Returns `None` while the host's agent does not run.
+    fn check_drain(&self) -> BoxFuture<'_, Option<Result<(), Objection>>> {
+        Box::pin(ready(Some(Ok(()))))
     }
 
     /// Returns `Forecast::strands_writes`.

@@ -110,6 +110,7 @@ async fn dispatch(
         wire::FORECAST => handle(&body, async |()| service.forecast().await).await,
         wire::NO_PEERS => handle(&body, async |()| service.has_no_peers().await).await,
         wire::STRANDS_WRITES => handle(&body, async |()| service.strands_writes().await).await,
+        wire::DRAIN_CHECK => handle(&body, async |()| service.check_drain().await).await,
         wire::SOURCES => handle(&body, |aliases| service.sources_towards(from, aliases)).await,
         wire::LOG => {
             handle(&body, |lines| {

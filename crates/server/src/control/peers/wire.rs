@@ -47,6 +47,8 @@ pub(crate) const SOURCES: &str = "/peer/sources";
 pub(crate) const NO_PEERS: &str = "/peer/no-peers";
 /// Returns `Forecast::strands_writes`, which also applies to a drain.
 pub(crate) const STRANDS_WRITES: &str = "/peer/strands-writes";
+/// Returns why the receiver's host would refuse a drain.
+pub(crate) const DRAIN_CHECK: &str = "/peer/drain-check";
 /// Returns the last lines of the receiver's database log.
 pub(crate) const LOG: &str = "/peer/log";
 /// Lists the receiver's data-directory copies.

@@ -37,11 +37,12 @@ routes! {
     POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
 }
 
-async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan, Problem> {
+async fn drain(call: Call, request: Drain) -> Result<StartedPlan, Problem> {
     let body = CreatePlan {
         nodes: Some(NodeRef::names([call.node()?])),
-        ttl: Some(ttl),
-        strategy,
+        ttl: Some(request.ttl),
+        strategy: request.strategy,
+        accept_loss: request.accept_loss,
         ..CreatePlan::new(spec::Kind::Drain)
     };
     start_plan(&call, body, None).await

@@ -13,6 +13,9 @@
       ansible.builtin.command: >-
         {{ _aegis_cli }} cluster can-stop {{ _aegis_node | quote }} --wait --timeout {{ aegis_updates_timeout }}s
       changed_when: false
+      register: _aegis_can_stop
+      # 10 means that stopping the database would lose data. A restart of the daemon does not stop it.
+      failed_when: _aegis_can_stop.rc not in [0, 10]
       # A cluster of one or two members loses its quorum during any restart, so can-stop never succeeds.
       when: (_aegis_status.stdout | from_json).nodes | length > 2
 
