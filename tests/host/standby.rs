@@ -175,3 +175,29 @@ async fn outage_is_a_loss_unless_a_sample_after_the_plan_precedes_it() {
         assert_eq!(losses.is_empty(), is_database_up_at_the_end, "{losses:?}");
     }
 }
+
+#[tokio::test]
+async fn drain_that_leaves_its_database_down_is_a_loss() {
+    for (is_drain, is_database_up, losses) in [(true, false, 1), (true, true, 0), (false, false, 0)]
+    {
+        let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+        let address = port.address();
+        let settings = json!({ "health": { "url": format!("http://{address}/") } });
+        let daemon = protector(directory.path(), &port, settings);
+        let listener = json!({ "database": address, "bind": port.ip, "peers": ["127.0.0.1"] });
+        let watched = json!({ "listener": listener, "row_gaps": {} });
+        let record = json!({ "watched": watched, "is_drain": is_drain });
+        let checks = &daemon.site.helper.directory;
+        fs::create_dir_all(checks.join("writes")).unwrap();
+        fs::write(checks.join("standby.json"), record.to_string()).unwrap();
+        // These are the files of a listener on standby, which has covered the outage so far.
+        let lock = fs::File::create(checks.join("writes/lock")).unwrap();
+        lock.lock().unwrap();
+        fs::write(checks.join("writes/open"), "").unwrap();
+        std::os::unix::fs::symlink("1", checks.join("writes/listener")).unwrap();
+
+        let _database = is_database_up.then(|| TcpListener::bind(&address).unwrap());
+        let reported = daemon.standby.watch_replication().await.unwrap();
+        assert_eq!(reported.len(), losses, "{is_drain} {is_database_up}");
+    }
+}

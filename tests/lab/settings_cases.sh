@@ -220,7 +220,7 @@ pm2_unknown_file_is_applied_by_hand() {
 # Follows "Move a node" in docs/reference/settings.md.
 node_is_moved_by_hand() {
     local move='s/9091/9099/; s|NexusScribe/data|NexusScribe/moved|'
-    run 0 aegis-updates --yes node drain nexusscribe --reason move --drain-grace 0s --ready-settle 0s
+    run 0 aegis-updates --yes node drain nexusscribe --reason move --accept-loss replicated-writes --drain-grace 0s --ready-settle 0s
     systemctl stop aegis-updates@nexusscribe
     if uses_pm2; then as_aegis 'pm2 stop aegis-nexusscribe'; else systemctl stop aegis-nexusscribe; fi
     mv /opt/NexusScribe/data /opt/NexusScribe/moved

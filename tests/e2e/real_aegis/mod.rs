@@ -4,6 +4,7 @@
 //!
 //! `cargo xtask test --real` builds both versions once. The tests need root for nftables.
 
+mod drains;
 mod host_files;
 mod interruptions;
 mod leaks;

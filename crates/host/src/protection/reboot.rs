@@ -1,13 +1,13 @@
 //! Prepares a node that an operator has drained for its stop: requires consent for what that would lose,
-//! exports the secrets, and names what a reboot still loses.
+//! starts the listener, exports the secrets, and names what a reboot still loses.
 
 use std::time::Duration;
 
 use aegis_updates_host_os::is_local_address;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::reasons::{Finding, Objection};
-use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::data::reasons::{Consent, Finding, Objection};
+use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_node::data::procedure::{self, RebootNote};
 use aegis_updates_node::host_machine::{DataOutcome, EffectOutput, Failure, FailureKind};
@@ -34,9 +34,13 @@ pub(crate) async fn prepare(
     let steps = async {
         let accepted = Box::pin(check_stop(protector, &policy))
             .await
-            .map_err(Failure::from)?;
+            .map_err(check_failure)?;
+        let holds_writes = Box::pin(store_writes(protector, &policy))
+            .await
+            .map_err(check_failure)?;
         let mut output = export(protector).await.map_err(export_failure)?;
         if let EffectOutput::Data(outcome) = &mut output {
+            outcome.protection.holds_writes = holds_writes;
             outcome.notes.extend(accepted.iter().map(NodeFinding::from));
         }
         Ok::<_, Failure>(output)
@@ -44,6 +48,14 @@ pub(crate) async fn prepare(
     let prepared = timeout(time_limit.as_duration(), steps).await;
     prepared
         .map_err(|_| export_failure(DataError::failed(format!("timed out after {time_limit}"))))?
+}
+
+/// Marks a missing consent as a refusal, which fails even the drain of an unhealthy database.
+fn check_failure(objection: Objection) -> Failure {
+    let misses_writes = matches!(objection, Objection::WouldMissWrites { .. });
+    let mut failure = Failure::from(objection);
+    failure.is_refusal |= misses_writes;
+    failure
 }
 
 fn export_failure(why: DataError) -> Failure {
@@ -65,6 +77,26 @@ pub(crate) async fn check_stop(
     }
     let mut session = Session::new(protector, protector.state_file.lock().await?);
     procedure::check_stop(&mut session, policy).await
+}
+
+/// Starts the listener if peers replicate to the node, and returns whether it runs.
+async fn store_writes(protector: &Protector, policy: &DataPolicy) -> Result<bool, Objection> {
+    if !protector.site.adapter.can_refuse_clients() {
+        return Ok(false);
+    }
+    match protector.standby.cover_drain().await {
+        Ok(is_running) => Ok(is_running),
+        Err(_) if policy.accepts(REPLICATED_WRITES) => Ok(false),
+        Err(why) => {
+            let mut models = policy.accept_loss.clone();
+            models.insert(REPLICATED_WRITES.to_owned());
+            let consent = Consent {
+                models,
+                is_automatic: false,
+            };
+            Err(Objection::WouldMissWrites { why, consent })
+        }
+    }
 }
 
 async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {

@@ -57,7 +57,7 @@ pub enum DataEffect {
 /// The output of a successful data effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DataOutcome {
-    /// Only `Protect` sets this.
+    /// Only `Protect` and the export for a reboot set this.
     pub protection: Protection,
     /// Findings for the operator.
     pub notes: Vec<NodeFinding>,

@@ -84,9 +84,10 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
 }
 
 /// Reports what a reboot keeps and loses. The node then needs a `Compare`, which imports the export
-/// before clients return.
+/// before clients return, and a `Replay` if a listener stores its peers' writes.
 pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
     context.ledger.is_unverified = true;
+    context.ledger.holds_writes |= outcome.protection.holds_writes;
     if !outcome.notes.is_empty() {
         report_notes(context, outcome.notes.clone(), outcome.outlook);
     }

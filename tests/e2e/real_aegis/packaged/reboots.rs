@@ -36,14 +36,29 @@ async fn drain_and_reboot_of_each_host_keeps_every_secret() {
     let nodes = nodes();
     let written = seed(&nodes, &SEEDED_MODELS).await;
     for host in 1..=3 {
-        let drain =
-            format!("aegis-updates node drain db{host} --reason kernel --wait --yes --timeout 2m");
+        // Only the first reboot lacks the consent, so only its missed writes are reported.
+        let consent = if host == 1 {
+            ""
+        } else {
+            "--accept-loss replicated-writes"
+        };
+        let drain = format!(
+            "aegis-updates node drain db{host} --reason kernel --wait --yes --timeout 2m {consent}"
+        );
         let notes = [
             "exported 20 secrets",
             "a reboot loses the replicated writes",
         ];
         assert_output(&run_on_host(lab, host, &drain).await, 0, &notes);
         reboot(lab, host).await;
+        if host == 1 {
+            let acknowledge = "aegis-updates status -o json | grep -w data_lost \
+                && aegis-updates --yes node acknowledge-loss db1";
+            wait_until(WAIT_TIMEOUT, "the loss is reported", async || {
+                run_on_host(lab, 2, acknowledge).await.status.success()
+            })
+            .await;
+        }
         let undrain = format!("aegis-updates --yes node undrain db{host}");
         assert_output(&run_on_host(lab, host % 3 + 1, &undrain).await, 0, &[]);
         let check = "aegis-updates status | grep ^OK && test ! -e /var/lib/aegis-updates/data-checks/carried.json";

@@ -278,7 +278,7 @@ impl Executor {
         let mut own = state.own.clone();
         own.running = latest.running_digest();
         own.updating_to = latest.updating_to();
-        own.is_in_plan = self.link.active_plan().is_some();
+        own.is_in_plan = self.link.active_plan().is_some_and(|plan| !plan.is_drain);
         own.access = self.process.shared_access().unwrap_or(own.access);
         // The file may hold the binary that this node is about to leave.
         own.history

@@ -150,6 +150,8 @@ impl FenceControl {
             if !listener.peers.is_empty() {
                 gaps = compare_for_plan(site, row_gaps).await.findings();
             }
+        } else {
+            self.standby.finish_drain(REPLAY_TIMEOUT).await?;
         }
         let mut record = self.standby.lock_record().await?;
         // A database that recovers after the host has given up does not show that the rules were at fault.

@@ -109,7 +109,7 @@ impl RecordGuard<'_> {
     }
 
     /// Records `notes`, unless they only describe an outage and no node replicates its writes.
-    async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
+    pub(super) async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
         let is_outage = |it: &Note| {
             matches!(
                 it,

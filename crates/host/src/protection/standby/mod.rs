@@ -1,4 +1,4 @@
-//! Watches a node for the length of a plan, and keeps a listener running once the plan restarts the
+//! Watches a node for the length of a plan, and keeps a listener running once the plan restarts or drains the
 //! node. The listener stores the writes that peers replicate while the database is down.
 //!
 //! A listener is on standby while it runs without a hold, ready for a crash of the database.
@@ -29,6 +29,7 @@
 //! may exit after its replay, and keeps its settings until then. `losses` records the writes that
 //! may have been missed, and `record` keeps those losses after the watch has ended.
 
+mod drain;
 mod losses;
 mod reboots;
 pub(crate) mod record;
@@ -43,7 +44,7 @@ use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
-use aegis_updates_node::data::replication::ActivePlan;
+use aegis_updates_node::data::replication::{ActivePlan, Note};
 use aegis_updates_node::data::row_gaps::RowGaps;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
@@ -101,7 +102,7 @@ fn next_action(listener: &Listener, is_idle: bool, is_wanted: Option<bool>) -> A
     match listener {
         Listener::Exited | Listener::NeverRan if is_idle && is_wanted.is_none() => Action::EndWatch,
         Listener::Exited if !is_idle || is_wanted == Some(true) => Action::Respawn,
-        // Only `Standby::start` starts a watch's first listener, once the plan is about to restart the node.
+        // Only `Standby::start` starts a watch's first listener, once the node is about to be restarted.
         Listener::Running | Listener::Exited | Listener::NeverRan => Action::KeepWatching,
     }
 }
@@ -397,6 +398,12 @@ impl RecordGuard<'_> {
         }
         let is_over = self.coverage.is_some() && has_plan_ended && self.is_idle();
         self.observe().await;
+        if self.awaits_start() {
+            return;
+        }
+        if is_over && self.is_left_down() {
+            self.note_unless_unreplicated(vec![Note::Down]).await;
+        }
         self.has_last_sample = is_over;
     }
 
@@ -420,6 +427,7 @@ impl RecordGuard<'_> {
         };
         let (site, control) = (self.site, self.site.control());
         let is_wanted = plan.map(|plan| plan.needs_listener(self.restarted_by));
+        let is_wanted = is_wanted.or(self.awaits_start().then_some(true));
         // This also renews the lease, so it must run even if the value is unchanged.
         control.set_wanted(is_wanted == Some(true))?;
         let listener = match control.is_running() {

@@ -55,6 +55,9 @@ pub(crate) struct Record {
     /// The last plan that was active during this watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) plan: Option<PlanId>,
+    /// That plan is a drain.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_drain: bool,
     /// A sample was taken after that plan had ended, so no later outage is a gap in it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_last_sample: bool,
@@ -91,6 +94,8 @@ pub(crate) struct Cache {
     stored: Option<serde_json::Value>,
     /// The last plan for which this daemon has checked whether peers replicate to the node.
     pub(super) checked_plan: Option<PlanId>,
+    /// When this daemon last saw an active plan during a watch.
+    pub(super) plan_seen_at: Option<Instant>,
     /// When a missing listener was last started again.
     pub(super) listener_respawned_at: Option<Instant>,
     /// When the last sample was taken, and when an earlier daemon took its last one.
@@ -127,6 +132,8 @@ impl Standby {
             cache.record.accepts_loss = plan.accepts_loss;
             cache.record.has_last_sample &= cache.record.plan == Some(plan.id);
             cache.record.plan = Some(plan.id);
+            cache.record.is_drain = plan.is_drain;
+            cache.plan_seen_at = Some(Instant::now());
         }
         Ok(RecordGuard {
             standby: self,

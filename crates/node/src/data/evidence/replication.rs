@@ -27,7 +27,7 @@ const SAMPLE_GAP_MAX_MS: u64 = 2_000;
 
 const MAY_MISS: &str = "so replicated writes may be missing";
 
-/// What a host needs to know about an active plan that may restart its database.
+/// What a host needs to know about an active plan in which its database may restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ActivePlan {
     pub id: PlanId,
@@ -36,26 +36,31 @@ pub struct ActivePlan {
     /// therefore keeps a possible loss until the plan has ended, paused or begun its rollback.
     /// Meanwhile, its health samples show the loss.
     pub defers_reports: bool,
-    /// The node's update or rollback has been granted, and has not ended.
+    /// The node's update, rollback or drain has been granted, and has not ended.
     pub is_node_in_progress: bool,
+    /// An operator stops and starts the database, and the host does not.
+    pub is_drain: bool,
 }
 
 impl ActivePlan {
     /// Returns `None` if the plan does not protect this node's replicated writes.
     pub fn of(plan: &Plan, node: &NodeName) -> Option<Self> {
-        let policy = plan.data.as_ref().filter(|policy| !policy.rehearse_only)?;
-        let mut policies = plan.rollback_data.iter().chain([policy]);
+        // A drain has a policy only if it accepts a loss.
+        let is_drain = plan.kind == Kind::Drain;
+        let is_checked = plan.data.as_ref().is_some_and(|it| !it.rehearse_only);
+        let mut policies = plan.rollback_data.iter().chain(&plan.data);
         let is_granted = |it: &Progress| {
             matches!(
                 it.status,
                 Status::Updating { .. } | Status::RollingBack { .. }
             )
         };
-        (plan.kind != Kind::Drain && plan.backup_to_restore(node).is_none()).then(|| Self {
+        ((is_drain || is_checked) && plan.backup_to_restore(node).is_none()).then(|| Self {
             id: plan.id,
             accepts_loss: policies.any(|policy| policy.for_node(node).accepts(REPLICATED_WRITES)),
             defers_reports: plan.is_advancing() && plan.can_roll_back(),
             is_node_in_progress: plan.nodes.get(node).is_some_and(is_granted),
+            is_drain,
         })
     }
 
@@ -100,6 +105,11 @@ pub struct Watch {
 }
 
 impl Watch {
+    /// Whether the database's port was closed at the last sample.
+    pub fn is_down(&self) -> bool {
+        self.last.is_some_and(|it| it.database.is_none())
+    }
+
     /// Returns a note, once per outage, if peers may have given up a write since the last sample.
     pub fn observe(&mut self, sample: Sample) -> Option<Note> {
         let now = sample.receivers;

@@ -251,7 +251,7 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 /// Extends the consent that a refusal asks for, so that one flag allows the next attempt.
-fn with_consent_to_miss_writes(mut objection: Objection) -> Objection {
+pub(super) fn with_consent_to_miss_writes(mut objection: Objection) -> Objection {
     if let Objection::WouldLose { consent, .. } = &mut objection {
         consent.models.insert(REPLICATED_WRITES.to_owned());
     }

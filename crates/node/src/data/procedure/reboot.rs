@@ -9,6 +9,7 @@ use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::outlook::Outlook;
 
 use super::host::{DataHost, Process, Sampling};
+use super::prepare::with_consent_to_miss_writes;
 use super::questions::answer;
 use super::step::Step;
 use crate::data::decision::decide_manual_stop;
@@ -68,8 +69,15 @@ pub async fn check_stop(
     // A rehearsal only finds out what an export would leave behind.
     facts.stage = Stage::Rehearsal;
     let (_, facts) = step.export_memory(facts).await?;
-    let (start, _) = answer(step.host, facts, decide_manual_stop).await?;
-    Ok(start.findings)
+    let writes = match step.host.check_write_store().await {
+        Ok(()) => Ok(Vec::new()),
+        Err(why) => step.without_write_store(&facts, why),
+    };
+    match answer(step.host, facts, decide_manual_stop).await {
+        Ok((start, _)) => Ok([start.findings, writes?].concat()),
+        Err(objection) if writes.is_err() => Err(with_consent_to_miss_writes(objection)),
+        Err(objection) => Err(objection),
+    }
 }
 
 /// Exports what the database holds only in memory. Fails if another attempt may succeed. A refusal
