@@ -2,9 +2,11 @@
 
 Usage: python3 gap.py GOOD_HOST:PORT BAD_HOST:PORT DATABASE TABLE [--copy]
 
---copy replaces the bad node's rows with the good node's, which deletes the rows that only the bad
-node has. It checks all rows in a staging table first, so a rejected row changes nothing. If you
-kill the script, drop its gap_* table.
+Exits with 0 only if the tables are equal at the end.
+
+--copy replaces the bad node's rows with the good node's. If that would delete rows that only the
+bad node has, it asks first. It checks all rows in a staging table, so a rejected row changes
+nothing. If you kill the script, drop its gap_* table.
 """
 
 import json
@@ -75,8 +77,17 @@ for node, extra in (good, want - have), (bad, have - want):
 if "--copy" in sys.argv and want != have:
     if not want:
         sys.exit(
-            f"{table} is empty on {good}. If that is correct, run `DELETE FROM {table}` on {bad}."
+            f"{table} is empty on {good}. If that is correct, run `DELETE FROM {table}` on {bad},"
+            " with the header X-Aegis-Replicated: true."
         )
+    if deleted := have - want:
+        print(
+            f"The copy deletes the rows that only {bad} has ({sum(deleted.values())}).",
+            "To proceed, enter `delete`:",
+            file=sys.stderr,
+        )
+        if sys.stdin.readline().strip() != "delete":
+            sys.exit(f"Not confirmed. {table} is unchanged.")
     staging, rows = f"gap_{uuid.uuid4().hex}", list(want.elements())
     sql(
         bad, f"CREATE TABLE {staging} ({', '.join(f'c{i} TEXT' for i in range(len(columns)))})"
@@ -86,6 +97,8 @@ if "--copy" in sys.argv and want != have:
             sql(bad, f"INSERT INTO {staging} VALUES " + ", ".join(rows[at : at + ROWS_PER_INSERT]))
         if read(bad, staging)[1] != want:
             sys.exit(f"Some values cannot be copied exactly. {table} is unchanged.")
+        if read(bad, table)[1] != have:
+            sys.exit(f"A client has written to {table} on {bad} meanwhile. Nothing was copied.")
         sql(
             bad,
             f"BEGIN; DELETE FROM {table}; INSERT INTO {table} ({', '.join(columns)}) SELECT * FROM {staging}; COMMIT",
@@ -94,3 +107,4 @@ if "--copy" in sys.argv and want != have:
         sql(bad, f"DROP TABLE {staging}")
     have = read(bad, table)[1]
 print("equal" if have == want else "different")
+sys.exit(0 if have == want else 1)

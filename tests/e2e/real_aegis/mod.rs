@@ -5,6 +5,7 @@
 //! `cargo xtask test --real` builds both versions once. The tests need root for nftables.
 
 mod drains;
+mod gap_script;
 mod host_files;
 mod interruptions;
 mod leaks;
