@@ -19,6 +19,17 @@ use crate::data_loss::{NEEDS_OPERATOR, assert_output};
 
 const BACK_UP_DATA: &[&str] = &["--back-up-data"];
 
+/// Asserts that a rollback was refused, and returns the models for which it asks for consent.
+pub fn requested_consent(refused: &std::process::Output) -> String {
+    assert_output(refused, NEEDS_OPERATOR, &["would lose data"]);
+    let printed = [&refused.stdout[..], &refused.stderr[..]].concat();
+    let printed = String::from_utf8(printed).unwrap();
+    let words = Vec::from_iter(printed.split_whitespace());
+    let flags = words.windows(2).filter(|it| it[0] == "--accept-loss");
+    let models = flags.map(|it| it[1].trim_end_matches(|it: char| !it.is_alphabetic()));
+    models.max_by_key(|it| it.len()).unwrap().to_owned()
+}
+
 /// Publishes a release that changes the data format, and returns its URL.
 async fn publish_format_change(cluster: &Cluster, version: &str) -> (Release, String) {
     let recipe = Recipe::faulty(version, "changes-format");
@@ -81,8 +92,8 @@ async fn rollback_restores_data_directory_copy() {
     stage::wait_all_healthy(&cluster, &observer).await;
     assert!(has_key(&cluster, 0, "before").await && has_key(&cluster, 2, "before").await);
 
-    // The same release succeeds under its real version. A manual rollback then discards the writes
-    // made since, and sets the newer data aside.
+    // The same release succeeds under its real version. With consent, a manual rollback then discards
+    // the writes made since, and sets the newer data aside.
     let rolled = roll(&cluster, "1.1.0", &url, &release.sha256, BACK_UP_DATA).await;
     assert!(rolled.status.success(), "{rolled:?}");
     assert!(has_key(&cluster, 1, "before").await);
@@ -96,7 +107,12 @@ async fn rollback_restores_data_directory_copy() {
         3,
         "the summary must list the nodes that would lose writes: {nodes_losing_writes:?}"
     );
-    let rolled_back = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
+    let models = requested_consent(&run_cli(&cluster, "n1", &["--yes", "rollback"]).await);
+    for host in 0..3 {
+        assert!(has_key(&cluster, host, "after").await);
+    }
+    let rollback = ["--yes", "rollback", "--accept-loss", &models];
+    let rolled_back = run_cli(&cluster, "n1", &rollback).await;
     assert!(rolled_back.status.success(), "{rolled_back:?}");
     for host in 0..3 {
         assert!(has_key(&cluster, host, "before").await);
@@ -116,6 +132,7 @@ async fn rollback_fails_if_its_copy_is_deleted_meanwhile() {
     let recipe = Recipe::faulty("1.1.0", "slow-stop=4000");
     let flags = ["--back-up-data", "--nodes", "n2"];
     assert_output(&stage::roll(&cluster, "n2", &recipe, &flags).await, 0, &[]);
+    let models = requested_consent(&run_cli(&cluster, "n1", &["--yes", "rollback"]).await);
     let delete_during_stop = async {
         let host = &cluster.hosts[1];
         let start_lock = host.directory.join("database.locked-by-aegis-updates");
@@ -125,7 +142,8 @@ async fn rollback_fails_if_its_copy_is_deleted_meanwhile() {
         .await;
         std::fs::remove_dir_all(&store_paths(&host.database_dir()).unwrap()[0]).unwrap();
     };
-    let rollback = run_cli(&cluster, "n1", &["--yes", "rollback"]);
+    let rollback = ["--yes", "rollback", "--accept-loss", &models];
+    let rollback = run_cli(&cluster, "n1", &rollback);
     let (refused, ()) = tokio::join!(rollback, delete_during_stop);
     assert_output(&refused, NEEDS_OPERATOR, &["this host has no copy p-1-"]);
 }

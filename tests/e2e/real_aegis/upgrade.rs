@@ -141,5 +141,8 @@ async fn upgrade_in_running_plan_reports_no_loss() {
 #[ignore = "needs a released build: cargo xtask upgrade"]
 async fn rollback_restores_backed_up_data() {
     let upgraded = AegisCluster::upgraded_after_roll(&["--back-up-data"]).await;
-    upgraded.assert_rollback_keeps_data().await;
+    let models = crate::data_rollback::requested_consent(&upgraded.roll_back(&[]).await);
+    let rolled_back = upgraded.roll_back(&["--accept-loss", &models]).await;
+    assert_output(&rolled_back, 0, &[&format!("on {OLD}")]);
+    upgraded.assert_nothing_missing("after the rollback").await;
 }

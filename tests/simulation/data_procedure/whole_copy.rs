@@ -1,7 +1,8 @@
 //! Cases for `roll --back-up-data` and its rollback.
 
+use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_node::data::procedure::Purpose;
-use aegis_updates_testbed::simulation::data::database::STRAY_FILE;
+use aegis_updates_testbed::simulation::data::database::{SERIES, STORED_MODELS, STRAY_FILE};
 
 use super::*;
 
@@ -43,8 +44,16 @@ fn serve(host: &mut ModelHost<'_>, checks: Checks) {
     host.host.data.fence = None;
 }
 
-/// Updates the node, writes `key`, and starts the previous binary again.
-fn roll_and_roll_back(host: &mut ModelHost<'_>, checks: Checks, key: u64) {
+/// Returns a rollback that accepts the loss of every stored model.
+fn accepted_rollback(target: Digest) -> DataTask {
+    let mut task = requested_rollback(target);
+    let models = STORED_MODELS.into_iter().chain([SERIES, OTHER_FILES]);
+    task.policy.accept_loss = models.map(str::to_owned).collect();
+    task
+}
+
+/// Updates the node and writes `key`. Returns the previous binary.
+fn roll(host: &mut ModelHost<'_>, checks: Checks, key: u64) -> Digest {
     let (old, copy) = (running(host), "whole".parse().unwrap());
     switch(
         host,
@@ -55,7 +64,15 @@ fn roll_and_roll_back(host: &mut ModelHost<'_>, checks: Checks, key: u64) {
     serve(host, checks);
     put(host, "keys", key);
     host.host.data.promises.is_rollback_requested = true;
-    switch(host, checks, &requested_rollback(old), Purpose::Rollback);
+    old
+}
+
+/// Updates the node, writes `key`, and starts the previous binary again.
+fn roll_and_roll_back(host: &mut ModelHost<'_>, checks: Checks, key: u64) {
+    let rollback = accepted_rollback(roll(host, checks, key));
+    let accepted = &mut host.host.data.promises.accepted;
+    accepted.clone_from(&rollback.policy.accept_loss);
+    switch(host, checks, &rollback, Purpose::Rollback);
 }
 
 fn is_in_a_copy(host: &ModelHost<'_>, key: u64) -> bool {
@@ -99,6 +116,65 @@ fn rollback_restores_the_copy_wherever_the_daemon_is_killed() {
 }
 
 #[test]
+fn rollback_that_discards_writes_needs_exactly_the_consent_that_it_names() {
+    for (checks, named) in [
+        (Checks::Counted, "keys"),
+        (Checks::Uncountable, OTHER_FILES),
+    ] {
+        let config = DataConfig {
+            is_countable: checks == Checks::Counted,
+            ..DataConfig::default()
+        };
+        with_host(config, |host| {
+            let mut rollback = requested_rollback(roll(host, checks, 99));
+            let refusal = host.rehearse(&rollback).unwrap_err();
+            assert!(matches!(refusal, Objection::WouldLose { .. }), "{refusal}");
+            let needed = host.host.data.records.status().rollback_loses;
+            assert!(needed.contains(named), "{needed:?}");
+            for omitted in &needed {
+                rollback.policy.accept_loss.clone_from(&needed);
+                rollback.policy.accept_loss.remove(omitted);
+                let result = complete(procedure::protect(host, &rollback));
+                assert!(matches!(result, Err(Objection::WouldLose { .. })));
+            }
+            assert!(host.host.data.files["keys"].rows.contains_key(&99));
+
+            rollback.policy.accept_loss = needed;
+            switch(host, checks, &rollback, Purpose::Rollback);
+            serve(host, checks);
+            let data = &host.host.data;
+            assert!(!data.files["keys"].rows.contains_key(&99));
+            assert!(data.records.status().rollback_loses.is_empty());
+            assert_eq!(data.promises.violations, []);
+        });
+    }
+}
+
+#[test]
+fn rollback_needs_no_consent_while_clients_are_shut_out() {
+    with_host(DataConfig::default(), |host| {
+        let (old, copy) = (running(host), "whole".parse().unwrap());
+        let purpose = Purpose::BackedUpUpdate(&copy, old);
+        switch(host, Checks::Counted, &update_to("new"), purpose);
+        let rollback = requested_rollback(old);
+        switch(host, Checks::Counted, &rollback, Purpose::Rollback);
+        serve(host, Checks::Counted);
+        assert_eq!(running(host), old);
+        assert_eq!(host.host.data.promises.violations, []);
+    });
+}
+
+#[test]
+fn checker_rejects_a_requested_restore_without_consent() {
+    with_host(DataConfig::default(), |host| {
+        let rollback = requested_rollback(roll(host, Checks::Absent, 99));
+        switch(host, Checks::Absent, &rollback, Purpose::Rollback);
+        let violations = &host.host.data.promises.violations;
+        assert!(violations.iter().any(|(rule, _)| *rule == "R1"));
+    });
+}
+
+#[test]
 fn automatic_rollback_keeps_a_write_that_is_saved_at_the_stop() {
     for had_clients in [false, true] {
         with_host(DataConfig::default(), |host| {
@@ -127,7 +203,7 @@ fn interrupt_restore(host: &mut ModelHost<'_>) -> (DataTask, CopyId) {
     let purpose = Purpose::BackedUpUpdate(&copy, old);
     switch(host, Checks::Counted, &update_to("new"), purpose);
     serve(host, Checks::Counted);
-    let rollback = requested_rollback(old);
+    let rollback = accepted_rollback(old);
     host.protect(&rollback).unwrap();
     host.host.data.records.record_start(None, None).unwrap();
     (rollback, copy)
@@ -257,7 +333,7 @@ fn running_database_is_not_copied() {
 
 #[test]
 fn rollback_whose_copy_was_deleted_does_not_start() {
-    with_host(without_fence(), |host| {
+    with_host(DataConfig::default(), |host| {
         let (old, copy) = (running(host), "whole".parse().unwrap());
         switch(
             host,
@@ -266,7 +342,7 @@ fn rollback_whose_copy_was_deleted_does_not_start() {
             Purpose::BackedUpUpdate(&copy, old),
         );
         serve(host, Checks::Counted);
-        host.protect(&requested_rollback(old)).unwrap();
+        host.protect(&accepted_rollback(old)).unwrap();
         host.host.model.running = None;
         host.host.data.copies.clear();
         let result = complete(procedure::before_start(host, old, Purpose::Rollback));

@@ -70,7 +70,8 @@ pub struct Release {
     ///
     /// Use this for a release that changes the data format. The data checks copy Aegis's data even
     /// without this option, but a rollback then keeps the writes made since the update. With it, a
-    /// rollback restores the copy along with the previous binary, which discards those writes.
+    /// rollback restores the copy along with the previous binary, which discards those writes and
+    /// needs --accept-loss.
     ///
     /// Each host copies the data directory while its database is stopped, so without reflinks the
     /// node is down for the length of the copy.

@@ -2,7 +2,8 @@
 //!
 //! With `--back-up-data`, the host copies the data directory before the new release starts, and
 //! starting the old binary restores that copy. Any writes since the copy are then lost, so only an
-//! operator may request such a rollback. The host's durable state (the ledger) records the copy.
+//! operator may request such a rollback, and the data checks then require `--accept-loss`. The host's
+//! durable state (the ledger) records the copy.
 //!
 //! The cluster pauses a plan if it knows of such writes. The host checks too, because the cluster
 //! can miss them if the host was unreachable or returned its node to rotation in the meantime.

@@ -20,13 +20,14 @@ mod other_files;
 mod proposal;
 mod rollback;
 mod verification;
+mod whole_copy;
 
 use std::collections::BTreeSet;
 
 pub(super) use self::expiry::Reachable;
 pub(super) use self::other_files::finished_trial;
 pub(super) use self::proposal::consent;
-use self::proposal::{Proposal, keep_files, uncounted_changes};
+use self::proposal::{Proposal, keep_files};
 pub(super) use self::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
 use aegis_updates_model::data::{
     Action, Amount, CopyId, CopyInfo, CopyKind, DataError, DataTask, Finding, Loss, Objection,
@@ -100,7 +101,7 @@ fn propose(facts: &Facts) -> Result<Proposal, Stop> {
         _ if facts.layout.storage != Storage::Directory => keep_files(without_directory(facts)?),
         RestoreChoice::NamedModels(copy) => named_models::propose(facts, &copy)?,
         RestoreChoice::Nothing => forward::propose(facts)?,
-        RestoreChoice::WholeCopy(copy) => return propose_whole_copy(facts, &copy),
+        RestoreChoice::WholeCopy(copy) => return whole_copy::propose(facts, &copy),
         RestoreChoice::UnreadableModels => rollback::propose(facts)?,
     };
     // First undo what an unverified binary did. No client has written since, so this loses nothing.
@@ -108,17 +109,6 @@ fn propose(facts: &Facts) -> Result<Proposal, Stop> {
         proposed.start.restores.insert(0, Restore::everything(copy));
     }
     Ok(proposed)
-}
-
-/// Proposes the rollback of `roll --back-up-data`. An operator who requests it has confirmed that
-/// later writes are discarded, so only an automatic rollback counts them as a loss.
-fn propose_whole_copy(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
-    let losses = match facts.task.policy.recovery {
-        true => uncounted_changes(&facts.changed_since(copy)?),
-        false => Vec::new(),
-    };
-    let start = Start::on_whole_copy(copy);
-    Ok(Proposal { losses, start })
 }
 
 /// Adds what any start can lose: files that no model explains, unsaved records, and memory.

@@ -2,7 +2,8 @@
 //! writes refuses the restart. Lesser gaps become remarks.
 
 use aegis_updates_model::data::{
-    CopyKind, DataError, Files, Finding, LossCause, LostData, Objection, Storage,
+    Action, Amount, CopyKind, DataError, DataTask, Files, Finding, Loss, LossCause, LostData,
+    Objection, Storage,
 };
 use aegis_updates_model::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 
@@ -30,6 +31,29 @@ impl<H: DataHost> Step<'_, H> {
         };
         let source = task.policy.restore_copy.as_ref();
         Ok(self.check_room(copies, source).await?)
+    }
+
+    /// Checks the restore of a `--back-up-data` copy to a database without counts. All of its files are
+    /// `other-files`, and nothing shows that clients have left them unchanged.
+    pub(super) async fn check_uncounted_restore(
+        &mut self,
+        task: &DataTask,
+    ) -> Result<(), Objection> {
+        if !task.policy.recovery && !task.policy.accepts(OTHER_FILES) {
+            let changes = Amount::Changes {
+                now: None,
+                copy: None,
+                unread: Vec::new(),
+            };
+            return Err(Objection::WouldLose {
+                action: Action::Rollback,
+                losses: vec![Loss::new(OTHER_FILES, changes)],
+                consent: consent(&task.policy, [OTHER_FILES.to_owned()].into()),
+                login: None,
+                is_only_in_memory: false,
+            });
+        }
+        Ok(self.check_room(1, None).await?)
     }
 
     /// Returns the findings if the restart may proceed although replicated writes are not stored.

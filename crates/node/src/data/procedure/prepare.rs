@@ -192,6 +192,7 @@ impl<H: DataHost> Step<'_, H> {
     /// only a `--back-up-data` copy qualifies. `host_machine::data_loss::rollback_loses_writes` keeps
     /// an automatic rollback from discarding writes with it.
     async fn uncountable_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Objection> {
+        self.records.supersede_refusal(task);
         let copies = match task.is_rollback && task.policy.restore_copy.is_none() {
             true => self.host.copies().await?,
             false => Vec::new(),
@@ -202,7 +203,7 @@ impl<H: DataHost> Step<'_, H> {
                 restorable: BTreeSet::new(),
             }),
             RestoreChoice::WholeCopy(copy) => {
-                self.check_room(1, None).await?;
+                self.check_uncounted_restore(task).await?;
                 Ok(Some(copy))
             }
         }

@@ -46,18 +46,21 @@ impl Next {
         let has_unit_connected = |it: &Pending| {
             it.fence != now.fence && is_same_hold(it.fence.as_ref(), now.fence.as_ref())
         };
+        let is_fenced = |it: &Pending| is_unbroken(it.fence.as_ref(), now.fence.as_ref());
         match restart.pending_for(binary).cloned() {
             None if !now.is_checked => Self::StartUnprotected,
             None if restart.last_binary() == binary => Self::StartAgain,
             None => Self::Decide,
             Some(it) if !now.is_checked => Self::Keep(it),
-            // The operator has agreed to discard every write since the `--back-up-data` copy.
-            Some(it) if it.start.restores_backup && !task.policy.recovery => Self::Keep(it),
+            // The operator's consent covers whatever the stop has saved, and no client has written since.
+            Some(it) if it.start.restores_backup && !task.policy.recovery && is_fenced(&it) => {
+                Self::Keep(it)
+            }
             // These decisions did not see what the stop has saved, or what `ExecStop=` has written.
             Some(it) if it.start.restores_backup || now.has_unseen_records => Self::Decide,
             Some(it) if task.is_rollback && has_unit_connected(&it) => Self::Decide,
             Some(it) if it.start.restores.is_empty() => Self::Check(it),
-            Some(it) if is_unbroken(it.fence.as_ref(), now.fence.as_ref()) => Self::Check(it),
+            Some(it) if is_fenced(&it) => Self::Check(it),
             // The restore would discard what a client may have written since the decision.
             Some(_) => Self::Decide,
         }
@@ -206,7 +209,8 @@ mod tests {
             (Some(&restore), new, "fenced", "StartAgain"),
             (None, old, "fenced", "Decide"),
             (Some(&whole), old, "unchecked", "Keep"),
-            (Some(&whole), old, "operator unseen", "Keep"),
+            (Some(&whole), old, "operator fenced unseen", "Keep"),
+            (Some(&whole), old, "operator", "Decide"),
             (Some(&plain), old, "fenced unseen", "Decide"),
             (Some(&plain), old, "", "Check"),
             (Some(&restore), old, "fenced", "Check"),

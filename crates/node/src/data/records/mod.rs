@@ -297,6 +297,12 @@ impl Records {
         }
     }
 
+    /// Forgets the refusal of a rollback once an operator requests another task. A database without
+    /// counts needs this, because it begins no attempt.
+    pub(crate) fn supersede_refusal(&mut self, task: &DataTask) {
+        self.refused_rollback.take_if(|_| !task.policy.recovery);
+    }
+
     /// Forgets the losses that have reached the ledger, and returns whether there were any.
     pub(crate) fn confirm_reported(&mut self) -> bool {
         !std::mem::take(&mut self.unreported).is_empty()

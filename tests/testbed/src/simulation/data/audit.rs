@@ -138,7 +138,8 @@ impl ModelHost<'_> {
                 _ if model == CONVERTED_MODEL && can_convert => ("R10", false),
                 _ if model == WIDGET_MODEL => (
                     "R10",
-                    target.widgets != Widgets::Kept
+                    (target.widgets != Widgets::Kept
+                        || data.has_copy(task, CopyKind::WholeDirectory))
                         && (data.has_content(WIDGETS) || !data.unsaved_widgets.is_empty()),
                 ),
                 _ if model == OTHER_FILES => (

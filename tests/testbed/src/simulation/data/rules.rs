@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::OTHER_FILES;
 use aegis_updates_model::data::copy::{CopyId, CopyKind};
 
 use super::database::{
@@ -161,6 +162,12 @@ impl Data {
         let promises = &mut self.promises;
         if promises.is_rollback_requested && copy.info.kind == CopyKind::WholeDirectory {
             if STORED_MODELS.contains(&name) {
+                // The files of a database without counts belong to no model.
+                let is_covered =
+                    self.records.is_uncountable() && promises.accepted.contains(OTHER_FILES);
+                if !is_covered && self.files.get(name) != copy.files.get(name) {
+                    promises.check_restore(name, copy);
+                }
                 let rows = stored(&copy.files, name);
                 promises.acknowledged.insert(name, rows.unwrap_or_default());
             } else if name == WIDGETS {
