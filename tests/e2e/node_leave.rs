@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use aegis_updates_host_database::store_paths;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::support::programs::assert_prints;
@@ -46,10 +47,20 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     let host = cluster.host(&name).unwrap();
     // The one file is the ownership marker, which names the cluster that manages the database.
     assert_eq!(updater_files(&host.directory).len(), 1);
+    // An export that no process has imported may be the only copy of the secrets.
+    let export = host.directory.join("updater/data-checks/stopped.json");
+    std::fs::create_dir_all(export.parent().unwrap()).unwrap();
+    std::fs::write(&export, "{}").unwrap();
+    let refused = host.run(cluster.tools.command(), &leave).await.unwrap();
+    assert_prints(&refused.stderr, &["only copy of the secrets", "rm "]);
+    assert!(!refused.status.success());
+    std::fs::remove_file(&export).unwrap();
     let output = host.run(cluster.tools.command(), &leave).await.unwrap();
     assert!(output.status.success(), "{output:?}");
     assert!(!host.directory.join("updater").exists(), "{output:?}");
     assert_eq!(updater_files(&host.directory), Vec::<String>::new());
+    let stores = store_paths(&host.database_dir()).unwrap();
+    assert!(stores.is_empty(), "{stores:?}: {output:?}");
     assert_eq!(
         database_instance(),
         before,

@@ -1,5 +1,6 @@
 //! Runs the data checks step by step on one model host, for cases that need an exact sequence.
 
+mod expiry;
 mod lossless;
 mod memory;
 mod missed_writes;
@@ -9,7 +10,7 @@ mod shortfalls;
 mod whole_copy;
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::copy::{CopyId, REPLACED_KEPT_MS};
+use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
@@ -144,21 +145,6 @@ fn restore_after_update(host: &mut ModelHost<'_>, model: &str) -> DataTask {
     task.policy.restore_copy = Some(CopyId::numbered(1));
     task.policy.accept_loss.insert(model.to_owned());
     task
-}
-
-#[test]
-fn replaced_files_expire_after_seven_days() {
-    with_host(DataConfig::default(), |host| {
-        let task = restore_after_update(host, "keys");
-        restart(host, &task);
-        verify(host).unwrap();
-        for (elapsed_ms, remaining) in [(REPLACED_KEPT_MS - 1, "c-1 c-2"), (1, "c-1")] {
-            host.now_ms += elapsed_ms;
-            complete(procedure::expire_by_age(host)).unwrap();
-            let copies = Vec::from_iter(host.host.data.copies.keys().map(CopyId::as_str));
-            assert_eq!(copies.join(" "), remaining);
-        }
-    });
 }
 
 #[test]

@@ -22,6 +22,17 @@ fn forgotten(plan: &Plan) -> BTreeSet<String> {
     plan.nodes.iter().flat_map(kinds).flat_map(data).collect()
 }
 
+/// Returns where the hosts have stored the plan's copies, if that is known.
+fn copy_locations(plan: &Plan) -> Option<String> {
+    let location = |kind| match kind {
+        FindingKind::Copied { location, .. } => location,
+        _ => None,
+    };
+    let locations = plan.nodes.iter().flat_map(kinds).filter_map(location);
+    let locations = Vec::from_iter(BTreeSet::from_iter(locations));
+    (!locations.is_empty()).then(|| format!("in {}", format_names(&locations)))
+}
+
 /// Formats the findings that are not routine, except those that `is_shown`. A rehearsal has nothing
 /// else to report, so it gets all of them.
 pub(super) fn notable(
@@ -95,6 +106,13 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
             .contains(LOGINS)
             .then(|| "they must log in again".to_owned()),
     ];
+    let copies = [
+        copy_locations(plan),
+        nodes_with(|it| matches!(it, FindingKind::Copied { expires: true, .. }))
+            .map(|_| "expire 7 days after the plan".to_owned()),
+        nodes_with(|it| matches!(it, FindingKind::Copied { expires: false, .. }))
+            .map(|nodes| format!("do not expire on {nodes}")),
+    ];
     let crashed = plan.nodes.iter().filter(|it| it.crashes > 0);
     let crashes = Vec::from_iter(
         crashed.map(|it| Some(format!("{} crashed {}", it.node, format_times(it.crashes)))),
@@ -109,6 +127,7 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
     [
         ("Crashes", &crashes[..]),
         ("Data", &data),
+        ("Copies", &copies),
         ("Clients", &clients),
         ("Rotation", &rotation),
     ]

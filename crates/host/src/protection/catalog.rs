@@ -43,6 +43,20 @@ impl Catalog {
         }
     }
 
+    /// Deletes every copy that is not held or needed, because the node is leaving its cluster.
+    pub async fn delete_unheld(&self) -> Result<(), Error> {
+        let records = State::load(&self.helper).await?.records;
+        if !records.has_made_copies() {
+            return Ok(());
+        }
+        for copy in self.list().await? {
+            if !records.is_held(&copy) && !records.needs(&copy.id) {
+                self.delete(copy.id).await?;
+            }
+        }
+        Ok(())
+    }
+
     pub async fn delete(&self, id: CopyId) -> Result<(), Error> {
         let exists = self.list().await?.iter().any(|copy| copy.id == id);
         let state = State::load(&self.helper).await?;

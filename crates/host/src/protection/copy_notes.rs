@@ -4,10 +4,13 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_database::{CopyStore, StoreNote};
+use aegis_updates_host_database::{CopyStore, StoreNote, store_paths};
 use aegis_updates_host_os::{files, run_blocking};
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
+use aegis_updates_node::data::host::DataHost as _;
 use aegis_updates_node::data::procedure::whole_copy_of;
 
 use super::session::Session;
@@ -36,9 +39,40 @@ impl fmt::Display for Removed {
     }
 }
 
+/// Omits the part of a store's name that differs between the nodes.
+fn store_pattern(store: &Path) -> String {
+    let name = store.file_name().unwrap_or_default().to_string_lossy();
+    let prefix = name.split('@').next().unwrap_or_default();
+    format!("{}*", store.with_file_name(prefix).display())
+}
+
 impl Session<'_> {
     pub(super) async fn store_notes(&self) -> Vec<StoreNote> {
         self.file_job(FileJob::Notes).await.unwrap_or_default()
+    }
+
+    /// Reports where a copy is and when it expires, unless it is gone.
+    pub(super) async fn describe_copy(&mut self, id: CopyId) -> Option<NodeFinding> {
+        let copies = self.copies().await.ok()?;
+        let copy = copies.iter().find(|copy| copy.id == id)?;
+        let expires = !self.state.records.is_held(copy);
+        let data_dir = self.state.location()?.path;
+        // The daemon's sandbox may hide the store, and clients must not wait for the root helper.
+        let store = run_blocking(move || store_paths(&data_dir).ok()?.into_iter().next()).await;
+        let place = match &store {
+            Some(store) => format!("in {}", store.display()),
+            None => "on the data's file system".to_owned(),
+        };
+        let expiry = match expires {
+            true => "expires 7 days after the plan ends",
+            false => "does not expire while a rollback or a repair may need it",
+        };
+        let kind = FindingKind::Copied {
+            location: store.as_deref().map(store_pattern),
+            expires,
+        };
+        let text = format!("copy {id} is {place}, and {expiry}");
+        Some(NodeFinding::new(kind, text))
     }
 
     /// Returns what restores have removed since the last call.

@@ -2,22 +2,25 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use aegis_updates_host_database::CopyStore;
-use aegis_updates_host_os::{MutexExt as _, run_blocking, unix_ms};
+use aegis_updates_host_os::{MutexExt as _, run_blocking};
 use aegis_updates_node::data::procedure;
+use tokio::time::Instant;
 
 use super::Protector;
 use super::session::Session;
 
-const EXPIRY_RETRY_MS: u64 = 600_000;
+/// The least time between two checks for expired copies. Each ages the copies by exactly this much.
+const EXPIRY_INTERVAL_MS: u64 = 600_000;
 
 #[derive(Default)]
 pub(super) struct CopyUpkeep {
     is_store_checked: AtomicBool,
-    /// After a failed deletion, the earliest time of the next attempt.
-    retry_unix_ms: AtomicU64,
+    /// When the current interval began.
+    aged_at: Mutex<Option<Instant>>,
     /// The data directory, from the time that the helper finds no copies of it until one is made.
     without_copies: Mutex<Option<PathBuf>>,
 }
@@ -39,25 +42,23 @@ impl CopyUpkeep {
             self.is_store_checked.store(true, Ordering::Relaxed);
             move_store(&session).await;
         }
-        let expiry_ms = match protector.state_file.published() {
-            Some(state) => state.records.next_expiry_unix_ms().unwrap_or(u64::MAX),
-            None => 0,
-        };
-        let now_ms = unix_ms();
-        if now_ms < expiry_ms.max(self.retry_unix_ms.load(Ordering::Relaxed)) {
+        let aged_at = *self.aged_at.locked().get_or_insert_with(Instant::now);
+        if aged_at.elapsed() < Duration::from_millis(EXPIRY_INTERVAL_MS) {
             return;
         }
+        let Some(session) = Session::try_begin(protector).await.transpose() else {
+            return;
+        };
         let expire = async {
-            match Session::try_begin(protector).await? {
-                Some(mut session) => procedure::expire_by_age(&mut session).await,
-                None => Ok(()),
-            }
+            let mut session = session?;
+            let applied = protector.site.link.applied();
+            let are_needed = applied.is_none_or(|it| it.is_plan_active) || protector.is_failing();
+            procedure::expire_copies(&mut session, EXPIRY_INTERVAL_MS, are_needed).await
         };
         if let Err(why) = expire.await {
             tracing::warn!(%why, "cannot delete the expired copies of the data");
-            let retry_ms = now_ms.saturating_add(EXPIRY_RETRY_MS);
-            self.retry_unix_ms.store(retry_ms, Ordering::Relaxed);
         }
+        *self.aged_at.locked() = Some(Instant::now());
     }
 }
 

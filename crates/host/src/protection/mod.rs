@@ -225,6 +225,7 @@ impl Protector {
             DataEffect::Compare => {
                 session.adopt_first_administrator().await;
                 let has_started = session.state.records.has_started();
+                let copy = session.state.records.restart_copy().cloned();
                 let findings = procedure::verify(&mut session).await?;
                 session.record_restart_time().await;
                 let is_vault_loss =
@@ -241,6 +242,9 @@ impl Protector {
                 });
                 if has_started && !is_skipped && session.state.records.last_reading().is_some() {
                     outcome.notes.push(NodeFinding::checked());
+                }
+                if let Some(copy) = copy {
+                    outcome.notes.extend(session.describe_copy(copy).await);
                 }
                 let removed = session.take_removed().await;
                 outcome.notes.extend(removed.map(NodeFinding::notice));

@@ -8,11 +8,12 @@ use utoipa::ToSchema;
 pub use crate::base::copy_id::CopyId;
 use crate::base::digest::Digest;
 
-/// How long the files that a restore replaced are kept.
-pub const REPLACED_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+/// How long a copy is kept after its plan has ended.
+pub const COPY_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// The copies that hold the only instance of lost data or were the source of a restore, each with
-/// the time at which it expires. A loss that no operator accepted has none.
+/// The copies that hold the only instance of some data or were the source of a restore. One without
+/// a time holds a loss that no operator accepted, and never expires. The time itself decides nothing,
+/// because the clock may jump.
 pub type Retained = BTreeMap<CopyId, Option<u64>>;
 
 /// Why a copy was made, which determines how it is used and when it expires.

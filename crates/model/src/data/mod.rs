@@ -17,7 +17,7 @@ pub mod timing;
 pub mod trial;
 
 pub use self::carry::{Carry, Export, ExportMode, Exported, Imported, MemoryState, SETTINGS};
-pub use self::copy::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained, newest};
+pub use self::copy::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained, newest};
 pub use self::error::{DataError, WrongState};
 pub use self::fence::{CLIENT_WAIT, Fence, is_same_hold, is_unbroken};
 pub use self::layout::{Layout, Storage};

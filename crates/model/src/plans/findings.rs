@@ -28,6 +28,12 @@ pub enum FindingKind {
     Checked,
     /// The secrets were imported after the restart.
     Carried { secrets: u64 },
+    /// The host has copied the data directory into a store that matches the shell pattern `location`.
+    Copied {
+        location: Option<String>,
+        /// The copy expires seven days after the plan ends.
+        expires: bool,
+    },
     /// The replicated writes that arrived during the restart were delivered.
     Replayed { writes: u64 },
     /// Clients waited for at most this long, and none was refused.

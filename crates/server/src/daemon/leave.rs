@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host::{LedgerFile, secrets, stored_losses};
+use aegis_updates_host::{Catalog, LedgerFile, secrets, stored_losses};
 use aegis_updates_host_database::store_paths;
 use aegis_updates_host_managers::{
     ConfiguredService, HandBackStep, UNSUPERVISED_WARNING, run_hand_back,
@@ -32,10 +32,13 @@ pub struct Departure {
     /// The entries of the data directory that are not the daemon's.
     kept: Vec<PathBuf>,
     steps: Vec<HandBackStep>,
+    /// Why a copy that should have been deleted remains.
+    deletion_error: Option<anyhow::Error>,
     copies: Result<Vec<PathBuf>, files::Error>,
 }
 
-/// Removes the daemon's files, the control socket, staged releases and the ownership marker.
+/// Removes the daemon's files, the control socket, staged releases, the ownership marker, and the
+/// copies of the data that are not held.
 ///
 /// Fails if the daemon is running. Most of its file operations block.
 pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
@@ -50,14 +53,26 @@ pub async fn leave(config: &Config, path: &Path) -> anyhow::Result<Departure> {
     let binary_path = install.swap_path();
     marker::release(binary_path, &identity.cluster)?;
     remove_control_socket(&config.node.control_socket)?;
+    // Only the state tells which copies must stay.
+    let deletion_error = delete_copies(config, path).await.err();
     let kept = remove_state(&dirs, &config.database)?;
     let data = config.database.data();
     Ok(Departure {
         data_dir: dirs.data_dir,
         kept,
         steps,
+        deletion_error,
         copies: data.as_deref().map_or(Ok(Vec::new()), store_paths),
     })
+}
+
+async fn delete_copies(config: &Config, path: &Path) -> anyhow::Result<()> {
+    let catalog = Catalog {
+        adapter: host::adapter(config)?,
+        helper: super::data_helper::helper(config, path),
+        data_dir: config.database.data(),
+    };
+    Ok(catalog.delete_unheld().await?)
 }
 
 fn remove_control_socket(path: &Path) -> Result<(), files::Error> {
@@ -139,6 +154,9 @@ pub fn describe(departures: &[Departure]) -> String {
         let path = path.display();
         text += &format!("\nKept {path}, which aegis-updates did not create.");
     }
+    for error in departures.iter().flat_map(|it| &it.deletion_error) {
+        text += &format!("\nwarning: failed to delete the data copies: {error}");
+    }
     for error in departures.iter().filter_map(|it| it.copies.as_ref().err()) {
         text += &format!(
             "\nAny data copies were kept, but could not be listed ({error}: {}).",
@@ -149,7 +167,8 @@ pub fn describe(departures: &[Departure]) -> String {
     let copies = Vec::from_iter(copies.map(|it| it.to_string_lossy())).join(", ");
     if !copies.is_empty() {
         text += &format!(
-            "\nKept the data copies in {copies}. They can hold records that the database no longer has."
+            "\nKept the data copies in {copies}. A rollback or a repair may need them, and they no longer \
+             expire. They can hold records that the database no longer has."
         );
     }
     if let Some(steps) = describe_steps(departures.iter().flat_map(|it| &it.steps)) {
@@ -214,6 +233,7 @@ mod tests {
             data_dir: PathBuf::new(),
             kept: Vec::new(),
             steps: Vec::new(),
+            deletion_error: None,
             copies: store_paths(not_a_directory.path()),
         };
         let text = describe(&[departure]);

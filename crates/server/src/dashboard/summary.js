@@ -1,10 +1,10 @@
 // Adds up a plan's routine findings, as the CLI does in `watch/totals.rs`.
 
-/** @typedef {{type: string, secrets?: number, writes?: number, seconds?: number, data?: string[]}} FindingKind */
+/** @typedef {{type: string, secrets?: number, writes?: number, seconds?: number, data?: string[], location?: ?string, expires?: boolean}} FindingKind */
 /** @typedef {{text: string, kind: FindingKind}} Finding */
 /** @typedef {{node: string, status: string, findings: Finding[], crashes?: number}} PlanNode */
 
-const ROUTINE = ["checked", "carried", "replayed", "held", "detail"];
+const ROUTINE = ["checked", "carried", "replayed", "held", "copied", "detail"];
 
 /** @type {(finding: Finding) => boolean} */
 export const isRoutine = ({ kind }) => ROUTINE.includes(kind.type);
@@ -39,11 +39,20 @@ export function summaryEntries({ nodes, ended_at: endedAt, cost }, few, formatDu
     held && `held for at most ${Math.max(...nodes.flatMap((it) => kinds(it, "held")).map((it) => it.seconds ?? 0))} s on ${held}`,
     nodes.some((it) => kinds(it, "forgets").some((kind) => kind.data?.includes("logins"))) && "they must log in again",
   ];
+  const copied = nodes.flatMap((it) => kinds(it, "copied"));
+  const locations = [...new Set(copied.flatMap((it) => it.location ?? []))];
+  const lasting = nodes.filter((it) => kinds(it, "copied").some((kind) => !kind.expires));
+  const copies = [
+    locations.length > 0 && `in ${few(locations)}`,
+    copied.some((it) => it.expires) && "expire 7 days after the plan",
+    lasting.length > 0 && `do not expire on ${few(lasting.map((it) => it.node))}`,
+  ];
   const crashed = nodes.filter((it) => it.crashes);
   const crashes = crashed.map(({ node, crashes: count = 0 }) => `${node} crashed ${["once", "twice"][count - 1] ?? `${count} times`}`);
   return [
     ["Crashes", crashes.join("; ")],
     ["Data", data.filter(Boolean).join("; ")],
+    ["Copies", copies.filter(Boolean).join("; ")],
     ["Clients", clients.filter(Boolean).join("; ")],
     ["Rotation", `at most ${cost.away_most} out at a time, for up to ${formatDuration(cost.away_longest_ms)}`],
   ];

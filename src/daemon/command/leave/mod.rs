@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{Exit, Globals};
+use aegis_updates_host_os::shell_quote;
 use aegis_updates_server::adopt::installed_paths;
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::doctor::is_daemon_running;
@@ -32,14 +33,9 @@ pub(crate) async fn run(path: &Path, globals: &Globals) -> Result<(), Exit> {
     prompt::explain_interruption();
     let nodes = select(path)?;
     let is_running = nodes.iter().any(|it| it.is_running);
-    if is_running {
-        check(&nodes).await?;
-    }
+    check(&nodes).await?;
     note!("{}", describe_steps(&nodes, is_running));
     for node in &nodes {
-        if let Some(warning) = describe_export(node).await {
-            note!("warning: {warning}");
-        }
         for loss in unacknowledged_losses(&node.config, &node.path).await {
             let name = &node.config.node.name;
             note!(
@@ -56,9 +52,9 @@ pub(crate) async fn run(path: &Path, globals: &Globals) -> Result<(), Exit> {
         return Err(Exit::Refused);
     }
     aegis_updates_cli::ask(globals.yes, "Continue?").map_err(|failure| failure.report())?;
+    // The question may have been open for a long time.
+    check(&nodes).await?;
     if is_running {
-        // The question may have been open for a long time.
-        check(&nodes).await?;
         removal::remove(&nodes).await?;
         stop_daemons(&nodes)?;
     }
@@ -90,7 +86,7 @@ fn select(path: &Path) -> Result<Vec<Node>, Exit> {
     Ok(if members.is_empty() { others } else { members })
 }
 
-/// Fails unless the running daemons can be stopped now without harm.
+/// Fails unless the daemons can be stopped, and their state deleted, without harm.
 async fn check(nodes: &[Node]) -> Result<(), Exit> {
     for node in nodes {
         let name = &node.config.node.name;
@@ -106,23 +102,26 @@ async fn check(nodes: &[Node]) -> Result<(), Exit> {
         if node.is_running {
             removal::require_no_plan(node).await?;
         }
-        if let Some(problem) = describe_export(node).await {
-            let message = format!(
-                "{problem}. Nothing was changed. The daemon imports it once the database runs and accepts the login, \
-                 which `aegis-updates doctor` checks. Then repeat this command"
-            );
-            return Err(fail(Exit::Refused, message));
+        if let Some(file) = unimported_export(&node.config, &node.path).await {
+            return Err(fail(Exit::Refused, explain_export(node, &file)));
         }
     }
     Ok(())
 }
 
-async fn describe_export(node: &Node) -> Option<String> {
-    let file = unimported_export(&node.config, &node.path).await?;
-    let (file, name) = (file.display(), &node.config.node.name);
-    Some(format!(
-        "{file} may be the only copy of the secrets of {name}, and leaving deletes it"
-    ))
+fn explain_export(node: &Node, file: &Path) -> String {
+    let name = &node.config.node.name;
+    let importer = match node.is_running {
+        true => "The daemon",
+        false => "Start the daemon, which",
+    };
+    let file = file.to_string_lossy();
+    format!(
+        "{file} may be the only copy of the secrets of {name}, and leaving deletes it. Nothing was changed. \
+         {importer} imports it once the database runs and accepts the login; `aegis-updates doctor` checks \
+         that. Then repeat this command. To lose those secrets instead, first run: rm {}",
+        shell_quote(&file)
+    )
 }
 
 fn describe_steps(nodes: &[Node], is_running: bool) -> String {
@@ -130,7 +129,8 @@ fn describe_steps(nodes: &[Node], is_running: bool) -> String {
     let names = list(|it| it.config.node.name.to_string());
     let directories = list(|it| it.config.node.data_dir.display().to_string());
     let deletion = format!(
-        "delete the daemon's files in {directories}, with the journal and the previous binaries"
+        "delete the daemon's files in {directories}, with the journal and the previous binaries, and the copies \
+         of the database's data"
     );
     if !is_running {
         let removals = list(|it| format!("`aegis-updates cluster remove {}`", it.config.node.name));

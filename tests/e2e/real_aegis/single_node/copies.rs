@@ -22,7 +22,8 @@ async fn start_node() -> (Node, Vec<u8>) {
 #[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
 async fn operators_files_survive_a_conversion_and_a_restore_names_them() {
     let (mut node, release) = start_node().await;
-    assert_output(&node.roll("good", &release, "").await, 0, &[]);
+    let summary = [".aegis-updates-copies*", "expire 7 days after the plan"];
+    assert_output(&node.roll("good", &release, "").await, 0, &summary);
     // Earlier releases kept the store here.
     let inside = node.path("data/.aegis-updates-copies");
     assert!(!inside.exists());

@@ -23,6 +23,7 @@ pub(crate) struct Reachable {
 ///
 /// - Every copy in `retained`.
 /// - The newest `Replaced` copy, with which an operator can undo the last restore.
+/// - The newest copy from before a restart of the running binary.
 /// - For the rollback target and the two latest binaries other than the running one, the newest
 ///   `--back-up-data` copy and the newest other copy. An irreversible update leaves none of these.
 pub(crate) fn unusable(
@@ -33,6 +34,9 @@ pub(crate) fn unusable(
     let mut copies: Vec<&CopyInfo> = copies.iter().collect();
     copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
     let newest_replaced = copies.iter().find(|copy| copy.kind == CopyKind::Replaced);
+    let newest_own = copies
+        .iter()
+        .find(|copy| copy.kind == CopyKind::BeforeUpdate && copy.binary == Some(reachable.running));
     let mut kept = BTreeSet::new();
     let mut is_usable = |copy: &CopyInfo| match (copy.kind, copy.binary) {
         (CopyKind::Replaced, _) => newest_replaced.is_some_and(|newest| newest.id == copy.id),
@@ -45,7 +49,8 @@ pub(crate) fn unusable(
             is_wanted && kept.insert((binary, copy.kind == CopyKind::WholeDirectory))
         }
         // No rollback leads to the running binary, past an irreversible update, or to an unknown binary.
-        (_, Some(_) | None) => false,
+        // Only a restore can use such a copy.
+        (_, Some(_) | None) => newest_own.is_some_and(|newest| newest.id == copy.id),
     };
     let unusable = copies.iter().filter(|copy| !is_usable(copy));
     let unusable = unusable.filter(|copy| !retained.contains_key(&copy.id));
@@ -66,7 +71,7 @@ mod tests {
             created_unix_ms: 0,
             bytes: 0,
         };
-        let names = ["a", "b", "c", "c", "d", "e"];
+        let names = ["a", "b", "c", "c", "d", "e", "e"];
         let copies: Vec<_> = names.into_iter().zip(1..).map(copy).collect();
         let expired = |rollback_target: &str, is_irreversible, retained: &Retained| {
             let reachable = Reachable {

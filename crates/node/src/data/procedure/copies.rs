@@ -1,13 +1,12 @@
 //! Deletes the copies that have expired, and spare ones if space is short.
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{
-    CopyId, CopyInfo, CopyKind, DataError, DataTask, Retained, newest,
-};
+use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, DataError, Retained, newest};
 
 use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::data::decision::{Reachable, expiry};
+use crate::data::records::Restart;
 
 /// Fails unless this many copies fit, if necessary in place of the spare ones.
 pub async fn check_room(host: &mut impl DataHost, copies: u64) -> Result<(), DataError> {
@@ -80,35 +79,42 @@ impl<H: DataHost> Step<'_, H> {
         Ok(!copies.is_empty())
     }
 
-    /// Deletes the copies that no rollback can use, now that `task` has ended with `running` verified.
-    ///
-    /// The copy that an operator has just restored from expires by age instead, so that its other models
-    /// can still be restored.
+    /// Deletes the copies that newer ones have replaced, now that `restart` has ended with `running`
+    /// verified.
     pub(super) async fn expire_unusable(
         &mut self,
-        task: &DataTask,
+        restart: &Restart,
         running: Digest,
     ) -> Result<(), DataError> {
+        let task = restart.task();
         let reachable = Reachable {
             running,
             rollback_target: task.rollback_target,
             is_irreversible: task.is_irreversible && running == task.target,
         };
         let mut copies = self.host.copies().await?;
-        for id in expiry::unusable(&copies, reachable, self.records.retained()) {
-            let is_source = task.policy.restore_copy.as_ref() == Some(&id);
-            match copies.iter().find(|copy| is_source && copy.id == id) {
-                Some(copy) if copy.kind == CopyKind::Replaced => {
-                    self.records.retain_replaced(&id, copy.created_unix_ms)
-                }
-                // A rollback would restore an outdated `--back-up-data` copy, so that kind cannot stay.
-                Some(copy) if copy.kind != CopyKind::WholeDirectory => {
-                    self.records.retain_replaced(&id, self.host.unix_ms())
-                }
-                Some(_) | None => self.expire(&id, &mut copies).await?,
-            }
+        if reachable.is_irreversible {
+            self.records.record_update_copy(None);
         }
-        self.records.schedule_expiry(&copies);
+        if running != restart.origin().binary || restart.restores_backup() {
+            let target = task.rollback_target.filter(|_| restart.is_update(running));
+            self.records.record_rollback_target(&copies, target);
+        }
+        // The source's other models can still be restored. A `--back-up-data` copy must not be
+        // retained, because a rollback would restore it when it is outdated.
+        let is_source = |it: &&CopyInfo| {
+            task.policy.restore_copy.as_ref() == Some(&it.id) && it.kind != CopyKind::WholeDirectory
+        };
+        if let Some(source) = copies.iter().find(is_source) {
+            self.records
+                .retain_replaced(&source.id, self.host.unix_ms());
+        }
+        // A failed deletion must not lose these changes.
+        self.store().await?;
+        for id in expiry::unusable(&copies, reachable, self.records.retained()) {
+            self.expire(&id, &mut copies).await?;
+        }
+        self.records.forget_deleted(&copies);
         self.store().await
     }
 
@@ -118,21 +124,19 @@ impl<H: DataHost> Step<'_, H> {
         if !self.records.retained().contains_key(id) {
             self.expire(id, &mut copies).await?;
         }
-        self.records.schedule_expiry(&copies);
+        self.records.forget_deleted(&copies);
         Ok(())
     }
 
-    /// Deletes a copy that no rollback can use, and removes it from `copies`. It stays if it may hold
-    /// what a crash has damaged, or what one may still damage (R24).
+    /// Deletes a copy that no rollback can use, and removes it from `copies`. It stays if it is
+    /// protected, or may hold what a crash can still damage (R24).
     async fn expire(&mut self, id: &CopyId, copies: &mut Vec<CopyInfo>) -> Result<(), DataError> {
         // A rollback would restore an outdated `--back-up-data` copy.
         let may_stay = copies
             .iter()
             .any(|copy| copy.id == *id && copy.kind != CopyKind::WholeDirectory);
-        let crash_ms = self.records.kept_for_crash(id, self.host.unix_ms());
-        if let Some(crash_ms) = crash_ms.filter(|_| may_stay) {
-            self.records.retain_replaced(id, crash_ms);
-        } else if !(may_stay && self.records.keep_while_watching(id)) {
+        let records = &mut self.records;
+        if !(may_stay && (records.is_protected(id) || records.keep_while_watching(id))) {
             self.host.delete(id).await?;
             copies.retain(|copy| copy.id != *id);
         }
@@ -140,21 +144,36 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Deletes the copies that have reached their age limit, unless a restart is in progress.
-pub async fn expire_by_age(host: &mut impl DataHost) -> Result<(), DataError> {
-    let (mut records, now_ms) = (host.load().await?, host.unix_ms());
-    let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= now_ms);
-    if records.restart().is_some() || !is_due(records.next_expiry_unix_ms()) {
-        return Ok(());
+/// Ages the copies by `elapsed_ms`. Unless they `are_needed` by an open plan or an unhealthy node,
+/// also deletes those that have expired, and the spare ones if no further copy would fit.
+///
+/// This forgets no copy, because the list is also empty while the data's file system is not mounted.
+pub async fn expire_copies(
+    host: &mut impl DataHost,
+    elapsed_ms: u64,
+    are_needed: bool,
+) -> Result<(), DataError> {
+    let mut step = Step::load(host).await?;
+    let copies = step.host.copies().await?;
+    let is_idle = !are_needed && step.records.restart().is_none();
+    step.records.add_age(&copies, elapsed_ms, is_idle);
+    // A failure must not prevent the deletions that follow it, least of all on a full disk.
+    let mut result = step.store().await;
+    if !is_idle {
+        return result;
     }
-    let mut remaining = Vec::new();
-    for copy in host.copies().await? {
-        if is_due(records.expires_unix_ms(&copy)) {
-            host.delete(&copy.id).await?;
-        } else {
-            remaining.push(copy);
+    for copy in &copies {
+        if step.records.has_expired(copy) {
+            result = result.and(step.host.delete(&copy.id).await);
         }
     }
-    records.schedule_expiry(&remaining);
-    host.store(&records).await
+    if copies.iter().any(|copy| step.records.is_spare(copy)) {
+        match step.host.check_room(1).await {
+            Err(why) if why.is_disk_full() => {
+                step.delete_spare(None).await?;
+            }
+            checked => checked?,
+        }
+    }
+    result
 }

@@ -29,7 +29,12 @@ impl<H: DataHost> Step<'_, H> {
             _ if task.is_rollback || is_same_binary => 1,
             Storage::Directory => 2,
         };
-        let source = task.policy.restore_copy.as_ref();
+        let source = match task.is_rollback {
+            true => facts
+                .targets_copy(CopyKind::WholeDirectory)
+                .or(facts.targets_copy(CopyKind::BeforeUpdate)),
+            false => task.policy.restore_copy.as_ref(),
+        };
         Ok(self.check_room(copies, source).await?)
     }
 

@@ -68,6 +68,9 @@ impl<H: DataHost> Step<'_, H> {
         if is_disk_full && self.delete_spare(None).await? {
             saved = self.host.save(&id, kind, writer).await;
         }
+        if saved.is_ok() && kind != CopyKind::Replaced && task.target != writer {
+            self.records.record_update_copy(Some(id.clone()));
+        }
         match saved {
             Ok(()) => Ok(Some((id, fence))),
             Err(_) if is_optional(task, writer, start) => Ok(None),

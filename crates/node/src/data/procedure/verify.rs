@@ -126,7 +126,7 @@ impl<H: DataHost> Step<'_, H> {
         // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
         // An outdated `--back-up-data` copy is also deleted by `retire_whole_copies`.
         if self.host.layout().storage == Storage::Directory {
-            let _ = self.expire_unusable(restart.task(), binary).await;
+            let _ = self.expire_unusable(&restart, binary).await;
         }
         Ok(findings)
     }

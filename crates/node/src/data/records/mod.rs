@@ -57,12 +57,16 @@ pub struct Records {
     last_copy: u64,
     /// The copies that are kept because they may hold records that the node lacks.
     retained: Retained,
-    /// When the next copy expires by age.
-    next_expiry_unix_ms: Option<u64>,
+    /// The copy from before the latest update. It is not forgotten when it expires.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    update_copy: Option<CopyId>,
+    /// For how long the daemon has run since each copy began to age. See `Records::add_age`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    copy_ages_ms: BTreeMap<CopyId, u64>,
     /// What the verified node held, until its plan has ended.
     #[serde(skip_serializing_if = "Option::is_none")]
     crash_watch: Option<CrashWatch>,
-    /// The copies that precede a crash, each with the time of the latest one. See `Records::kept_for_crash`.
+    /// The copies that precede a crash, each with the time of the latest one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     crash_times: BTreeMap<CopyId, u64>,
     /// See `DataStatus::restorable`.

@@ -1,18 +1,24 @@
 //! Numbers the copies, and records which of them must stay and for how long.
+//!
+//! | Copy | Stays |
+//! |---|---|
+//! | Held: it has a reported loss, or is the rollback target of `--back-up-data` | Without a limit |
+//! | Protected: it precedes the latest update or a crash, or a restore has used or made it | Until it expires |
+//! | Spare: any other | Until it expires, a newer one replaces it, or the disk runs low |
+//!
+//! A copy expires by its age, which the daemon adds up while it runs. No date is compared, so a clock
+//! that jumps deletes nothing, and a copy that has no age yet gets the full seven days.
 
-use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, REPLACED_KEPT_MS, Retained};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained};
 
-use super::Records;
 use super::restart::Attempts;
+use super::{CrashWatch, Records};
 
 impl Records {
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) const fn retained(&self) -> &Retained {
         &self.retained
-    }
-
-    pub const fn next_expiry_unix_ms(&self) -> Option<u64> {
-        self.next_expiry_unix_ms
     }
 
     /// Whether the restart in progress may still need this copy.
@@ -25,53 +31,110 @@ impl Records {
         })
     }
 
-    /// Whether the copy may be deleted early to make room, because it holds nothing that was lost.
-    /// A conversion can be repeated. A `Replaced` copy without a number is never spare: it may hold the
-    /// writes that the restore of a `--back-up-data` copy discarded.
+    /// Returns the first copy that the restart in progress has made.
+    pub fn restart_copy(&self) -> Option<&CopyId> {
+        self.restart()?.attempts().saved.first()
+    }
+
+    /// Whether these records have numbered any copy. If not, they cannot tell what a copy holds.
+    pub const fn has_made_copies(&self) -> bool {
+        self.last_copy > 0
+    }
+
+    /// Whether the copy never expires, and also stays when the node leaves its cluster.
+    pub fn is_held(&self, copy: &CopyInfo) -> bool {
+        let is_rollback_target =
+            copy.kind == CopyKind::WholeDirectory && !self.copy_ages_ms.contains_key(&copy.id);
+        is_rollback_target || self.retained.get(&copy.id) == Some(&None) || self.is_unknown(copy)
+    }
+
+    /// Whether earlier records made the copy, as before a `node leave`. It may hold a loss.
+    fn is_unknown(&self, copy: &CopyInfo) -> bool {
+        copy.id.number() > Some(self.last_copy)
+    }
+
+    /// Whether nothing may remove the copy before it expires.
+    pub(crate) fn is_protected(&self, copy: &CopyId) -> bool {
+        self.update_copy.as_ref() == Some(copy)
+            || self.retained.contains_key(copy)
+            || self.crash_times.contains_key(copy)
+    }
+
+    /// Whether the copy may be deleted early to make room.
     pub(crate) fn is_spare(&self, copy: &CopyInfo) -> bool {
-        let is_expendable = copy.kind == CopyKind::Converted
-            || copy.kind == CopyKind::Replaced && copy.id.number().is_some();
-        let is_kept =
-            self.retained.contains_key(&copy.id) || self.crash_times.contains_key(&copy.id);
-        is_expendable && !is_kept && !self.needs(&copy.id)
+        let is_expendable = match copy.kind {
+            CopyKind::Converted => true,
+            // One without a number may hold what the restore of a `--back-up-data` copy discarded.
+            CopyKind::Replaced => copy.id.number().is_some(),
+            // Without `update_copy`, any other binary's copy may be the one before the latest update.
+            CopyKind::BeforeUpdate | CopyKind::WholeDirectory => {
+                self.update_copy.is_some() || copy.binary == self.writer
+            }
+        };
+        let task = self.restart().map(|it| it.task());
+        let serves_rollback = copy.kind != CopyKind::Converted
+            && copy.kind != CopyKind::Replaced
+            && task.is_some_and(|it| it.is_rollback && copy.binary == Some(it.target));
+        let is_watched = self.crash_watch().and_then(CrashWatch::copy) == Some(&copy.id);
+        let is_in_use = serves_rollback || is_watched || self.needs(&copy.id);
+        is_expendable && !is_in_use && !self.is_protected(&copy.id) && !self.is_held(copy)
     }
 
-    /// Returns when a copy expires by age, if it does.
-    pub(crate) fn expires_unix_ms(&self, copy: &CopyInfo) -> Option<u64> {
-        let until_ms = match self.retained.get(&copy.id) {
-            Some(until_ms) => *until_ms,
-            None => (copy.kind == CopyKind::Replaced)
-                .then(|| copy.created_unix_ms.saturating_add(REPLACED_KEPT_MS)),
-        }?;
-        let crash_ms = self.crash_times.get(&copy.id);
-        let after_crash_ms = crash_ms.map_or(0, |it| it.saturating_add(REPLACED_KEPT_MS));
-        Some(until_ms.max(after_crash_ms))
+    pub(crate) fn has_expired(&self, copy: &CopyInfo) -> bool {
+        self.copy_ages_ms.get(&copy.id) >= Some(&COPY_KEPT_MS) && !self.is_held(copy)
     }
 
-    /// Keeps a copy for at least seven days after a crash. Unlike `retain_replaced`, this does not limit
-    /// the life of a copy that a rollback needs.
+    /// Adds to the age of each copy that has one. The others begin to age if their plan `has_ended`.
+    pub(crate) fn add_age(&mut self, copies: &[CopyInfo], elapsed_ms: u64, has_ended: bool) {
+        for copy in copies {
+            if let Some(age_ms) = self.copy_ages_ms.get_mut(&copy.id) {
+                *age_ms = age_ms.saturating_add(elapsed_ms).min(COPY_KEPT_MS);
+            } else if has_ended && !self.is_held(copy) {
+                self.copy_ages_ms.insert(copy.id.clone(), 0);
+            }
+        }
+    }
+
+    /// Records the copy from before the latest update. An irreversible update has none.
+    pub(crate) fn record_update_copy(&mut self, copy: Option<CopyId>) {
+        self.update_copy = copy;
+    }
+
+    /// Holds the `--back-up-data` copy of `target`, and lets those of other binaries age. A rollback
+    /// does not name the next target, so `None` holds them all.
+    pub(crate) fn record_rollback_target(&mut self, copies: &[CopyInfo], target: Option<Digest>) {
+        let copies = copies.iter();
+        for copy in copies.filter(|it| it.kind == CopyKind::WholeDirectory) {
+            if target.is_none() || copy.binary == target {
+                self.copy_ages_ms.remove(&copy.id);
+            } else {
+                self.copy_ages_ms.entry(copy.id.clone()).or_default();
+            }
+        }
+    }
+
+    /// Protects a copy that precedes a crash, for another seven days.
     pub(crate) fn keep_for_crash(&mut self, copy: &CopyId, unix_ms: u64) {
         self.crash_times.insert(copy.clone(), unix_ms);
-    }
-
-    /// Returns the time of the crash for which a copy must stay, although no rollback can use it.
-    pub(crate) fn kept_for_crash(&self, copy: &CopyId, now_ms: u64) -> Option<u64> {
-        let crash_ms = self.crash_times.get(copy).copied();
-        crash_ms.filter(|it| now_ms < it.saturating_add(REPLACED_KEPT_MS))
+        self.copy_ages_ms.remove(copy);
     }
 
     /// Numbers order the copies by age, so the next one exceeds all that are recorded or on disk.
     pub(crate) fn allocate_number(&mut self, copies: &[CopyInfo]) -> CopyId {
+        for copy in copies {
+            if self.is_unknown(copy) {
+                self.retain_lost(&copy.id);
+            }
+        }
         let numbers = copies.iter().filter_map(|copy| copy.id.number());
         self.last_copy = numbers.fold(self.last_copy, u64::max) + 1;
         CopyId::numbered(self.last_copy)
     }
 
-    /// Keeps a copy of replaced files until its age limit, counted from `since_ms`.
-    pub(crate) fn retain_replaced(&mut self, copy: &CopyId, since_ms: u64) {
-        let until_ms = since_ms.saturating_add(REPLACED_KEPT_MS);
-        self.retained.entry(copy.clone()).or_insert(Some(until_ms));
-        self.next_expiry_unix_ms.get_or_insert(until_ms);
+    /// Protects a copy that a restore has made or used, until seven days after the current plan.
+    pub(crate) fn retain_replaced(&mut self, copy: &CopyId, unix_ms: u64) {
+        self.retained.entry(copy.clone()).or_insert(Some(unix_ms));
+        self.copy_ages_ms.remove(copy);
     }
 
     /// Keeps a copy until an operator deletes it, because it holds records that were lost without consent.
@@ -79,13 +142,12 @@ impl Records {
         self.retained.insert(copy.clone(), None);
     }
 
-    /// Forgets the copies that are gone, and finds the next expiry among the `remaining` ones.
-    pub(crate) fn schedule_expiry(&mut self, remaining: &[CopyInfo]) {
+    /// Forgets the copies other than the `remaining` ones.
+    pub(crate) fn forget_deleted(&mut self, remaining: &[CopyInfo]) {
         let exists = |id: &CopyId| remaining.iter().any(|copy| copy.id == *id);
         self.retained.retain(|id, _| exists(id));
         self.crash_times.retain(|id, _| exists(id));
+        self.copy_ages_ms.retain(|id, _| exists(id));
         self.restorable.retain(|_, id| exists(id));
-        let times = remaining.iter().filter_map(|it| self.expires_unix_ms(it));
-        self.next_expiry_unix_ms = times.min();
     }
 }
