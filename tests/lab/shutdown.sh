@@ -93,8 +93,10 @@ has_secrets() { # PORT
     done
 }
 
-has_no_export() { ! grep -rlsI lab-secret- /var/lib/aegis-updates* /var/log/aegis-updates* /etc/aegis-updates; }
-has_export() { ! has_no_export; }
+files_with() { grep -rlsIF "$1" /var/lib/aegis-updates* /var/log/aegis-updates* /etc/aegis-updates | grep .; }
+has_no_plain_secret() { ! files_with lab-secret-; }
+has_export() { files_with '"ciphertext":'; }
+has_no_export() { ! has_export && has_no_plain_secret; }
 has_unit() { systemctl is-active --quiet "aegis-updates-secrets-${NAMES[$1],,}"; }
 expect_secrets() { within 60 all_up; each_node within 40 has_secrets; }
 
@@ -176,6 +178,8 @@ stop_and_start_later() {
     # This outlasts the time after which the daemon discards the export of a process that did not stop.
     sleep 18
     has_export | xargs stat -c '%a %U' | sort -u | diff - <(echo 600 root)
+    has_no_plain_secret
+    stat -c '%a %U' /var/lib/.aegis-updates-keys/* | sort -u | diff - <(echo 600 root)
     databases start
     expect_kept
 }
@@ -204,7 +208,8 @@ set_other_value_before_import() {
     expect_secrets
     within 30 status_has '^ATTENTION.*replaced-secrets.json'
     file=$(aegis-updates status | grep -o -m 1 '/\S*replaced-secrets.json')
-    grep -qF "$earlier" "$file"
+    has_no_plain_secret
+    python3 /usr/share/doc/aegis-updates/docs/runbooks/read_export.py "$file" | grep -F "$earlier"
     rm "$file"
     expect_kept
 }
@@ -230,7 +235,7 @@ expect_kept_or_reported() {
 import_without_quorum() {
     within 60 all_up
     within 40 has_secrets 9090
-    within 15 exits_with 1 grep -rlI lab-secret- /var/lib/aegis-updates-dashboard
+    within 15 exits_with 1 grep -rlI -e lab-secret- -e '"ciphertext":' /var/lib/aegis-updates-dashboard
     within 30 status_has "NO QUORUM"
     enable_daemons
     expect_kept

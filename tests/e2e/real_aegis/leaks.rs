@@ -26,7 +26,18 @@ const API_PATHS: [&str; 6] = [
     "/cluster", "/summary", "/nodes", "/plans", "/history", "/records",
 ];
 
-/// Waits for a plan's first export, and asserts that it is private and that the search finds it.
+const READ_EXPORT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/runbooks/read_export.py");
+
+/// Returns what the runbook's script prints for an export.
+pub async fn decrypt(export: &Path) -> Vec<u8> {
+    let mut command = Command::new("python3");
+    let output = command.arg(READ_EXPORT).arg(export).output().await.unwrap();
+    assert!(output.status.success(), "{output:?}");
+    output.stdout
+}
+
+/// Waits for a plan's first export. Asserts that it is private, and that the search finds its secrets
+/// only once they are decrypted.
 pub async fn assert_export_is_found(cluster: &Cluster) {
     let export = wait_for(WAIT_TIMEOUT * 4, "a daemon exports secrets", async || {
         existing_export(cluster)
@@ -34,8 +45,12 @@ pub async fn assert_export_is_found(cluster: &Cluster) {
     .await;
     let mode = export.metadata().unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
+    let directory = tempfile::tempdir().unwrap();
+    let decrypted = directory.path().join("decrypted");
+    std::fs::write(&decrypted, decrypt(&export).await).unwrap();
+    assert_eq!(files_with_secrets(directory.path()).await, [decrypted]);
     let found = files_with_secrets(cluster.directory()).await;
-    assert!(found.contains(&export), "the search found only {found:?}");
+    assert!(found.is_empty(), "{found:?} hold secrets in plain text");
 }
 
 /// Asserts that no file or response has a secret after a plan. The files include the logs, the Raft

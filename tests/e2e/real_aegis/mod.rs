@@ -23,6 +23,7 @@ mod replicated_writes;
 mod requests;
 mod rolls;
 mod rotation_time;
+mod secret_exports;
 mod sessions;
 mod shortfalls;
 mod single_node;

@@ -1,6 +1,7 @@
 //! Converts the files that earlier releases left in a daemon's data directory.
 //!
-//! Only `state.json` of the data checks has older forms:
+//! `plain_exports` encrypts the exported secrets. Otherwise only `state.json` of the data checks has
+//! older forms:
 //!
 //! | Release | Form | Module |
 //! |---|---|---|
@@ -17,6 +18,7 @@
 
 mod backup_restore;
 mod baselines;
+mod plain_exports;
 #[cfg(test)]
 mod tests;
 
@@ -24,13 +26,15 @@ use std::io;
 use std::path::Path;
 
 use aegis_updates_host_os::files::{Error, io_context};
-use aegis_updates_host_os::{ExecutorLock, json_file};
+use aegis_updates_host_os::{ExecutorLock, Install, json_file};
 use aegis_updates_model::data::error::WrongState;
 use serde::Deserialize;
 use serde_json::Value;
 
 use self::backup_restore::WholeRestore;
 use self::baselines::Baselines;
+pub(crate) use self::plain_exports::StoredExport;
+use crate::protection::secrets::encryption::ExportKey;
 use crate::protection::state::{self, State};
 
 /// The top-level fields that only an older `state.json` has.
@@ -49,8 +53,13 @@ struct Stored {
 /// Converts the files in the directory of the data checks. The daemon must not start if this fails,
 /// because it would overlook an unfinished restore. Blocking.
 ///
-/// It takes `executor_lock` only if there is something to convert, and fails if a daemon holds it.
-pub fn run(data_checks: &Path, executor_lock: &Path) -> Result<(), Error> {
+/// If the state needs a conversion, this fails while a daemon holds `executor_lock`.
+pub fn run(data_checks: &Path, executor_lock: &Path, install: &Install) -> Result<(), Error> {
+    let key = ExportKey::of(data_checks, install);
+    // A plain export can still be imported, which deletes it.
+    if let Err(why) = plain_exports::encrypt_all(data_checks, executor_lock, &key) {
+        tracing::warn!(%why, "cannot check that the exported secrets are encrypted");
+    }
     let path = data_checks.join(state::FILE);
     if read_outdated(&path)?.is_none() {
         return Ok(());

@@ -39,6 +39,10 @@ pub enum DataError {
     Torn { model: String },
     #[error("the running binary reads no {model} from a copy of its own files")]
     Blind { model: String },
+    #[error(
+        "the exported secrets cannot be decrypted, because the key {key_file} is missing or does not match"
+    )]
+    ExportKeyLost { key_file: String },
     /// An I/O error, or the helper process was killed.
     #[error("{detail}")]
     Failed { detail: String },
@@ -83,6 +87,7 @@ impl DataError {
                 | Self::NotCountable
                 | Self::Unavailable { .. }
                 | Self::Blind { .. }
+                | Self::ExportKeyLost { .. }
         )
     }
 

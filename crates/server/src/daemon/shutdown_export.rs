@@ -129,7 +129,7 @@ pub(super) async fn check(
                 empties("`database.export_at_shutdown` is off")
             }
             Some(_) => empties(
-                "To keep the secrets in a plain-text file meanwhile, run `aegis-updates adopt --set-up`, which also arms this host's nodes",
+                "To keep the secrets in an encrypted file meanwhile, run `aegis-updates adopt --set-up`, which also arms this host's nodes",
             ),
         }
     };

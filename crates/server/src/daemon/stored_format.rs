@@ -40,7 +40,8 @@ pub(crate) fn prepare_files(config: &Config) -> Result<(), Error> {
     ] {
         json_file::check_directory(directory)?;
     }
-    migrate_host_files(&dirs.data_checks(), &dirs.executor_lock())?;
+    let install = config.database.install();
+    migrate_host_files(&dirs.data_checks(), &dirs.executor_lock(), &install)?;
     if !format_1::is_needed(&dirs.data_dir) {
         return Ok(());
     }

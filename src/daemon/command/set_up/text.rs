@@ -66,7 +66,7 @@ pub(crate) fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Ro
     }
     if adoption.exports_at_shutdown {
         text +=
-            "- keep the secrets across a reboot, in a plain-text file that only root can read\n";
+            "- keep the secrets across a reboot, in an encrypted file that only root can read\n";
     }
     text += "- start a daemon for each node, now and at every boot\n";
     text + match role {

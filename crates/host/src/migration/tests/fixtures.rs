@@ -17,7 +17,8 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
 use super::migrate_twice;
-use crate::protection::secrets::Carried;
+use crate::protection::secrets::carried::Carried;
+use crate::protection::secrets::encryption::Encrypted;
 use crate::protection::secrets::names::Names;
 use crate::protection::standby::record::Record;
 use crate::protection::state::State;
@@ -30,7 +31,7 @@ type Check = fn(&Path, &str);
 /// The end of each file's name, and its check.
 const FILES: [(&str, Check); 12] = [
     ("/state.json", assert_kept::<State>),
-    ("/carried.json", assert_kept::<Carried>),
+    ("/carried.json", assert_encrypted),
     ("/standby.json", assert_kept::<Record>),
     ("/secret-names.json", assert_kept::<Names>),
     ("/ledger.json", assert_kept::<Ledger>),
@@ -99,6 +100,14 @@ fn assert_kept<T: Serialize + DeserializeOwned>(path: &Path, text: &str) {
     {
         carry.remove("is_followed");
     }
+    assert_contains(&json!(loaded), &Value::Object(stored), path);
+}
+
+fn assert_encrypted(path: &Path, text: &str) {
+    let export: Encrypted = json_file::read(path).unwrap().unwrap();
+    let loaded: Carried = export.decrypt().unwrap();
+    let mut stored: Map<String, Value> = serde_json::from_str(text).unwrap();
+    stored.remove("format");
     assert_contains(&json!(loaded), &Value::Object(stored), path);
 }
 

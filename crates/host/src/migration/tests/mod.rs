@@ -2,17 +2,21 @@
 
 mod fixtures;
 mod old_forms;
+mod plain_exports;
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use aegis_updates_host_os::Install;
 use aegis_updates_host_os::files::Error;
 
 use crate::protection::state;
 
 fn migrate(data_checks: &Path) -> Result<(), Error> {
-    super::run(data_checks, &data_checks.with_file_name("executor.lock"))
+    let lock = data_checks.with_file_name("executor.lock");
+    let install = Install::from(data_checks.with_file_name("database"));
+    super::run(data_checks, &lock, &install)
 }
 
 /// Returns a value that changes with each write of `state.json`.

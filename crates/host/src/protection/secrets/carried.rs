@@ -1,21 +1,25 @@
-//! The file that carries Aegis's secrets and shield settings across a restart. Only the daemon's user
-//! can read it, and no message of this tool gets its content.
+//! The file that carries Aegis's secrets and shield settings across a restart. It is encrypted, and no
+//! message of this tool gets its content.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::aegis::{Aegis, Secrets, Shield, TRANSIT_KEYS, VAULT_MODEL};
-use aegis_updates_host_os::{files, json_file, run_blocking};
+use aegis_updates_host_os::{files, json_file, run_blocking, shell_quote};
 use aegis_updates_model::data::carry::{Carry, Export, ExportMode, Exported};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::{Amount, Loss};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::encryption::{Encrypted, ExportKey};
+use crate::migration::StoredExport;
 use crate::protection::launcher::Helper;
 
-const FILE: &str = "carried.json";
-const REPLACED_FILE: &str = "replaced-secrets.json";
+pub(crate) const FILE: &str = "carried.json";
+pub(crate) const REPLACED_FILE: &str = "replaced-secrets.json";
+/// The package and the tarball install this script.
+const READ_SCRIPT: &str = "/usr/share/doc/aegis-updates/docs/runbooks/read_export.py";
 
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Carried {
@@ -31,13 +35,13 @@ pub(crate) struct Carried {
 #[derive(Default, Serialize, Deserialize)]
 struct Replaced {
     secrets: BTreeMap<String, BTreeSet<String>>,
-    /// The file's earlier text, if an edit had made it invalid.
+    /// The file's earlier text, if it was invalid or could not be decrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unparsed: Option<String>,
 }
 
 /// Returns `path`, and the path of a write of it that a crash has interrupted.
-pub(super) fn with_unfinished(path: PathBuf) -> [PathBuf; 2] {
+pub(crate) fn with_unfinished(path: PathBuf) -> [PathBuf; 2] {
     let unfinished = files::sibling_path(&path, ".", ".writing");
     [path, unfinished]
 }
@@ -69,20 +73,47 @@ pub(super) async fn read<T: DeserializeOwned + Send + 'static>(
     }
 }
 
+/// Replaces the export, or deletes it if there is nothing to carry.
+pub(super) async fn write(helper: &Helper, export: Option<Encrypted>) -> Result<(), DataError> {
+    let Some(export) = export else {
+        return remove(paths(helper)).await;
+    };
+    let path = helper.directory.join(FILE);
+    Ok(run_blocking(move || json_file::write(&path, &export)).await?)
+}
+
 impl Carried {
-    pub(crate) async fn read(helper: &Helper) -> Result<Self, DataError> {
-        Ok(read(&helper.directory.join(FILE))
-            .await?
-            .unwrap_or_default())
+    pub(super) async fn read(helper: &Helper) -> Result<Self, DataError> {
+        Self::open(read(&helper.directory.join(FILE)).await?).await
     }
 
-    /// Deletes the file if there is nothing to carry.
-    pub(crate) async fn write(self, helper: &Helper) -> Result<(), DataError> {
-        if self.summary().is_empty() {
-            return remove(paths(helper)).await;
+    pub(super) async fn open(stored: Option<StoredExport>) -> Result<Self, DataError> {
+        match stored {
+            Some(stored) => run_blocking(move || stored.open()).await,
+            None => Ok(Self::default()),
         }
-        let path = helper.directory.join(FILE);
-        Ok(run_blocking(move || json_file::write(&path, &self)).await?)
+    }
+
+    /// Returns `None` if there is nothing to carry. Blocking.
+    pub(crate) fn encrypt(&self, key: &ExportKey) -> Result<Option<Encrypted>, DataError> {
+        match self.summary().is_empty() {
+            true => Ok(None),
+            false => key.encrypt(self).map(Some),
+        }
+    }
+
+    /// Lets the next export replace one whose key is lost, unless that one has secrets which the vault
+    /// lacks or does not return. `left` is from `read_vault`.
+    pub(super) fn or_obsolete(
+        earlier: Result<Self, DataError>,
+        carry: &Carry,
+        left: &[Loss],
+    ) -> Result<Self, DataError> {
+        let is_needed = carry.export().secrets > 0 && (carry.is_import_due() || is_unread(left));
+        match earlier {
+            Err(DataError::ExportKeyLost { .. }) if !is_needed => Ok(Self::default()),
+            earlier => earlier,
+        }
     }
 
     fn summary(&self) -> Export {
@@ -115,10 +146,7 @@ impl Carried {
             }
         }
         // If the vault refuses to be read, an earlier export is all that is left of it.
-        let is_unread = left
-            .iter()
-            .any(|it| matches!(it.amount, Amount::NotServed { .. }));
-        if mode != ExportMode::Merge && !(is_unread && carry.export().secrets > 0) {
+        if mode != ExportMode::Merge && !(is_unread(&left) && carry.export().secrets > 0) {
             (self.secrets, self.replaced) = Default::default();
         }
         for (name, value) in secrets.0 {
@@ -143,6 +171,25 @@ impl Carried {
     }
 }
 
+fn is_unread(left: &[Loss]) -> bool {
+    left.iter()
+        .any(|it| matches!(it.amount, Amount::NotServed { .. }))
+}
+
+/// Describes an export that stays as it is, because it is needed and cannot be decrypted. A restart
+/// then needs consent, and its release is not blamed for the failed import.
+pub(super) fn undecryptable(carry: &Carry, mode: ExportMode, why: DataError) -> Exported {
+    let total = carry.export().secrets;
+    Exported {
+        export: match mode {
+            ExportMode::Probe => Export::default(),
+            ExportMode::Replace | ExportMode::Merge => carry.export(),
+        },
+        left: vec![Loss::new(VAULT_MODEL, Amount::NotServed { total, why })],
+        settings_refusal: None,
+    }
+}
+
 /// Completes an `ExportMode::Probe`, which has read at most one secret. The count only feeds a finding.
 pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) -> Exported {
     let mut export = Export::default();
@@ -157,30 +204,54 @@ pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) 
     }
 }
 
-pub(super) async fn keep_replaced(helper: &Helper, values: [&Secrets; 2]) -> Result<(), DataError> {
-    if values.iter().all(|it| it.0.is_empty()) {
+pub(super) async fn keep_replaced(
+    helper: &Helper,
+    key: &ExportKey,
+    values: [&Secrets; 2],
+) -> Result<(), DataError> {
+    let values = Vec::from_iter(values.iter().flat_map(|it| it.0.clone()));
+    if values.is_empty() {
         return Ok(());
     }
     let path = helper.directory.join(REPLACED_FILE);
-    let earlier = path.clone();
-    let earlier = run_blocking(move || files::read_if_present(&earlier)).await?;
-    let earlier = earlier.unwrap_or_default();
-    let mut replaced = serde_json::from_slice(&earlier).unwrap_or_else(|_| Replaced {
+    let key = key.clone();
+    run_blocking(move || add_replaced(&path, &key, values)).await
+}
+
+/// Adds names and their values to the file of replaced secrets. Blocking.
+pub(crate) fn add_replaced(
+    path: &Path,
+    key: &ExportKey,
+    values: Vec<(String, String)>,
+) -> Result<(), DataError> {
+    let earlier = files::read_if_present(path)?.unwrap_or_default();
+    let stored = serde_json::from_slice::<StoredExport<Replaced>>(&earlier).ok();
+    let opened = stored.and_then(|it| it.open().ok());
+    let mut replaced = opened.unwrap_or_else(|| Replaced {
         secrets: BTreeMap::new(),
         unparsed: (!earlier.is_empty()).then(|| String::from_utf8_lossy(&earlier).into_owned()),
     });
-    for (name, value) in values.iter().flat_map(|it| it.0.clone()) {
+    for (name, value) in values {
         replaced.secrets.entry(name).or_default().insert(value);
     }
-    Ok(run_blocking(move || json_file::write(&path, &replaced)).await?)
+    Ok(json_file::write(path, &key.encrypt(&replaced)?)?)
 }
 
 pub(super) fn replaced_problem(helper: &Helper) -> Option<String> {
     let path = Some(helper.directory.join(REPLACED_FILE)).filter(|it| it.exists())?;
     Some(format!(
-        "after a restart, an application gave some secrets new values before the old ones were imported. The old \
-         values are in {}. Write back those that you need, and delete that file",
-        path.display()
+        "after a restart, an application gave some secrets new values before the old ones were imported. \
+         `python3 {READ_SCRIPT} {}` prints the old values. Write back those that you need, and delete that file",
+        shell_quote(&path.to_string_lossy())
+    ))
+}
+
+/// Adds the remedies to a `DataError::ExportKeyLost`.
+pub(super) fn lost_key_problem(helper: &Helper, why: &DataError) -> Option<String> {
+    let path = Some(helper.directory.join(FILE)).filter(|it| it.exists())?;
+    let path = shell_quote(&path.to_string_lossy());
+    Some(format!(
+        "{why}. The export is kept, so restore the key. To give up the export instead, run `mv {path} {path}.kept`"
     ))
 }
 
@@ -231,6 +302,9 @@ pub(super) async fn read_vault(
 
 #[cfg(test)]
 mod tests {
+    use aegis_updates_host_os::Install;
+    use serde_json::{Value, json};
+
     use super::*;
 
     #[test]
@@ -253,15 +327,38 @@ mod tests {
         };
         let path = helper.directory.join(REPLACED_FILE);
         std::fs::write(&path, r#"{"secrets": {"key": ["first"],}}"#).unwrap();
+        let install = Install::from(directory.path().join("database"));
+        let key = ExportKey::of(&directory.path().join("updater/data-checks"), &install);
         for value in ["second", "third"] {
             let secrets = Secrets([("key".to_owned(), value.to_owned())].into());
-            keep_replaced(&helper, [&secrets, &Secrets::default()])
+            keep_replaced(&helper, &key, [&secrets, &Secrets::default()])
                 .await
                 .unwrap();
         }
-        let text = std::fs::read_to_string(&path).unwrap();
+        let stored: Encrypted = json_file::read(&path).unwrap().unwrap();
+        let text = stored.decrypt::<Value>().unwrap().to_string();
         for value in ["first", "second", "third"] {
             assert!(text.contains(value), "{text}");
+        }
+    }
+
+    #[test]
+    fn export_without_its_key_is_replaced_only_if_the_vault_has_its_secrets() {
+        let why = DataError::sealed();
+        let sealed = [Loss::new(VAULT_MODEL, Amount::NotServed { total: 1, why })];
+        for (secrets, is_import_due, left, is_replaced) in [
+            (1, false, &sealed[..0], true),
+            (1, true, &sealed[..0], false),
+            (1, false, &sealed[..], false),
+            (0, true, &sealed[..], true),
+        ] {
+            let export = json!({ "secrets": secrets, "has_settings": true });
+            let carry = json!({ "export": export, "is_import_due": is_import_due });
+            let carry: Carry = serde_json::from_value(carry).unwrap();
+            let key_file = String::new();
+            let earlier = Err(DataError::ExportKeyLost { key_file });
+            let result = Carried::or_obsolete(earlier, &carry, left);
+            assert_eq!(result.is_ok(), is_replaced, "{carry:?} {left:?}");
         }
     }
 

@@ -14,7 +14,8 @@
 //! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if one
 //! is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise `monitor` does.
 
-mod carried;
+pub(crate) mod carried;
+pub(crate) mod encryption;
 mod monitor;
 pub(crate) mod names;
 pub(crate) mod stop_export;
@@ -33,8 +34,8 @@ use aegis_updates_model::data::carry::{
 };
 use aegis_updates_model::data::error::DataError;
 
-pub(crate) use self::carried::Carried;
-use self::carried::{keep_replaced, paths, probe, read_vault, replaced_problem};
+use self::carried::{Carried, keep_replaced, paths, probe, read_vault, replaced_problem};
+use self::encryption::ExportKey;
 pub(crate) use self::monitor::SecretsMonitor;
 use self::stop_unit::StopUnit;
 use super::launcher::Helper;
@@ -54,6 +55,8 @@ pub struct Secrets {
     stop_unit: Option<StopUnit>,
     /// Why the last import failed, unless it was only interrupted.
     last_refusal: Mutex<Option<DataError>>,
+    /// The result of the last `check_key`.
+    lost_key: Mutex<Option<DataError>>,
 }
 
 impl Secrets {
@@ -67,7 +70,12 @@ impl Secrets {
             state_file,
             stop_unit,
             last_refusal: Mutex::default(),
+            lost_key: Mutex::default(),
         }
+    }
+
+    fn key(&self) -> ExportKey {
+        ExportKey::of(&self.site.helper.directory, &self.site.install)
     }
 
     pub(super) const fn exports_at_shutdown(&self) -> bool {
@@ -91,17 +99,25 @@ impl Secrets {
             unit.disarm();
         }
         let vault = read_vault(aegis, mode).await?;
+        let carry = state.records.carry();
+        let earlier = Carried::read(helper).await;
+        let earlier = match Carried::or_obsolete(earlier, carry, &vault.1) {
+            Err(why @ DataError::ExportKeyLost { .. }) => {
+                return Ok(carried::undecryptable(carry, mode, why));
+            }
+            earlier => earlier?,
+        };
         if mode == ExportMode::Probe {
             return Ok(probe(aegis, vault).await);
         }
-        let earlier = Carried::read(helper).await?;
-        let carry = state.records.carry();
         let (carried, exported) = earlier.renew(aegis, vault, mode, carry).await?;
         // Its successor would have responded with nothing.
         if !state.running().is_some_and(ProcessIdentity::is_running) {
             return Err(DataError::failed("the database exited during the export"));
         }
-        carried.write(helper).await?;
+        let key = self.key();
+        let encrypted = run_blocking(move || carried.encrypt(&key)).await?;
+        carried::write(helper, encrypted).await?;
         stop_export::discard(helper).await?;
         Ok(exported)
     }
@@ -124,7 +140,8 @@ impl Secrets {
             let import = aegis.import_secrets(&carried.secrets, &mut progress, is_fenced);
             imported = match import.await {
                 Ok(replaced) if state.records.carry().is_from_stop() => {
-                    keep_replaced(&self.site.helper, [&carried.replaced, &replaced]).await
+                    let values = [&carried.replaced, &replaced];
+                    keep_replaced(&self.site.helper, &self.key(), values).await
                 }
                 result => result.map(drop),
             };
@@ -175,7 +192,7 @@ impl Secrets {
         &self,
         state: &mut StateGuard<'_>,
     ) -> Result<(), DataError> {
-        let adopted = stop_export::adopt(&self.site.helper, state).await;
+        let adopted = stop_export::adopt(&self.site.helper, self.key(), state).await;
         adopted.inspect_err(|why| *self.last_refusal.locked() = Some(why.clone()))
     }
 
@@ -184,8 +201,21 @@ impl Secrets {
         *self.last_refusal.locked() = refusal.cloned();
     }
 
-    /// Describes the exported secrets that the database lacks.
+    /// Finds out whether the export can be decrypted, so that `status` reports a lost key before an
+    /// import needs it.
+    async fn check_key(&self) {
+        let failure = Carried::read(&self.site.helper).await.err();
+        let lost_key = failure.filter(|why| matches!(why, DataError::ExportKeyLost { .. }));
+        *self.lost_key.locked() = lost_key;
+    }
+
+    /// Describes the exported secrets that the database lacks, or could not get back.
     pub(crate) fn import_problem(&self) -> Option<String> {
+        let lost_key = self.lost_key.locked().clone();
+        let problem = lost_key.and_then(|why| carried::lost_key_problem(&self.site.helper, &why));
+        if problem.is_some() {
+            return problem;
+        }
         match self.import_refusal() {
             Some(why) if why == DataError::sealed() => Some(AWAITS_UNSEALING.to_owned()),
             Some(why) => Some(format!(

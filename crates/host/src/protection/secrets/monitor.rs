@@ -28,6 +28,7 @@ pub(crate) struct SecretsMonitor<'a> {
     protector: &'a Protector,
     /// See `CarryFacts::is_export_from_stop`.
     is_export_from_stop: bool,
+    next_key_check: Instant,
     holder: HolderWatch,
 }
 
@@ -46,6 +47,7 @@ impl<'a> SecretsMonitor<'a> {
         Self {
             protector,
             is_export_from_stop: false,
+            next_key_check: Instant::now(),
             holder: HolderWatch::default(),
         }
     }
@@ -57,6 +59,10 @@ impl<'a> SecretsMonitor<'a> {
         let Some(state) = state.filter(|_| site.adapter.as_aegis().is_ok()) else {
             return Ok(Vec::new());
         };
+        if self.next_key_check <= Instant::now() {
+            self.next_key_check = Instant::now() + CHECK_INTERVAL;
+            self.protector.secrets.check_key().await;
+        }
         let Some(carry) = state.records.carry_between_restarts() else {
             return Ok(Vec::new());
         };

@@ -5,12 +5,12 @@
 //! has exited.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_host_database::aegis::{Aegis, Secrets};
 use aegis_updates_host_managers::OwningUnits;
-use aegis_updates_host_os::files::io_context;
+use aegis_updates_host_os::files::{self, io_context};
 use aegis_updates_host_os::{Install, Launch, ProcessIdentity, json_file, proc, run_blocking};
 use aegis_updates_model::data::carry::{Activity, Carry, ExportMode, MemoryState};
 use aegis_updates_model::data::error::DataError;
@@ -18,15 +18,17 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::carried::{self, Carried, read_vault};
+use super::encryption::ExportKey;
 use super::{memory_in, volatile};
 use crate::helper::file_jobs::Location;
+use crate::migration::StoredExport;
 use crate::protection::catalog::Catalog;
 use crate::protection::launcher::Helper;
 use crate::protection::runs::{run_of, running_holder};
 use crate::protection::state::State;
 use crate::protection::state_file::StateGuard;
 
-const FILE: &str = "stopped.json";
+pub(crate) const FILE: &str = "stopped.json";
 const LOCK_FILE: &str = "stopped.lock";
 /// How long the count of a database without a data directory may take.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,24 +40,33 @@ const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// How long a process may outlive the stop of its unit before its export counts as outdated.
 const EXIT_WAIT: Duration = Duration::from_secs(15);
 
+/// The file's content. Only `carried` is encrypted, so the daemon can adopt the file without the key.
 #[derive(Serialize, Deserialize)]
-struct Stopped {
-    carry: Carry,
-    carried: Carried,
+pub(crate) struct Stopped<T> {
+    pub carry: Carry,
+    /// `None` if there is nothing to carry.
+    pub carried: Option<T>,
 }
 
 pub(super) fn path(helper: &Helper) -> PathBuf {
     helper.directory.join(FILE)
 }
 
+async fn read(helper: &Helper) -> Result<Option<Stopped<StoredExport>>, DataError> {
+    carried::read(&path(helper)).await
+}
+
 /// Keeps the export and its adoption apart.
 async fn lock(helper: &Helper) -> Result<File, DataError> {
-    let path = helper.directory.join(LOCK_FILE);
-    let locked = run_blocking(move || {
-        let file = File::create(&path).and_then(|file| file.lock().map(|()| file));
-        file.map_err(io_context("lock", &path))
-    });
-    Ok(locked.await?)
+    let directory = helper.directory.clone();
+    Ok(run_blocking(move || lock_in(&directory)).await?)
+}
+
+/// Like `lock`, but blocking.
+pub(crate) fn lock_in(data_checks: &Path) -> Result<File, files::Error> {
+    let path = data_checks.join(LOCK_FILE);
+    let file = File::create(&path).and_then(|file| file.lock().map(|()| file));
+    file.map_err(io_context("lock", &path))
 }
 
 /// Whether a plan is restarting the database. It has then made its own export.
@@ -89,6 +100,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     if OwningUnits::is_spared(process.pid).await {
         return Ok(());
     }
+    let key = ExportKey::of(&catalog.helper.directory, install);
     let deadline = Instant::now() + CLIENT_STOP_WAIT;
     let has_clients = async || {
         let found = async { OwningUnits::of(process.pid)?.has_stopping_clients().await };
@@ -97,16 +109,16 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
     // An application may change secrets as it stops. systemd stops the database only after it, so this
     // wait does not delay a shutdown. The first export remains if the second fails.
     if has_clients().await {
-        export(catalog, process, &launch, None).await?;
+        export(catalog, &key, process, &launch, None).await?;
         while Instant::now() < deadline && has_clients().await {
             sleep(POLL_INTERVAL).await;
         }
     }
     let is_overdue = Instant::now() >= deadline;
-    let first = export(catalog, process, &launch, None).await?;
+    let first = export(catalog, &key, process, &launch, None).await?;
     if !is_overdue {
         sleep(QUIET_PERIOD).await;
-        export(catalog, process, &launch, Some(&first)).await?;
+        export(catalog, &key, process, &launch, Some(&first)).await?;
     }
     Ok(())
 }
@@ -114,6 +126,7 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
 /// Returns the secrets that it has read. The clients count as quiet only if those equal `earlier`.
 async fn export(
     catalog: &Catalog,
+    key: &ExportKey,
     process: ProcessIdentity,
     launch: &Launch,
     earlier: Option<&Secrets>,
@@ -124,16 +137,13 @@ async fn export(
         helper,
     } = catalog;
     let (aegis, _lock) = (adapter.as_aegis()?, lock(helper).await?);
-    let Stopped { mut carry, carried } = match carried::read(&path(helper)).await? {
-        Some(stopped) => stopped,
+    let (mut carry, carried) = match read(helper).await? {
+        Some(stopped) => (stopped.carry, Carried::open(stopped.carried).await),
         None => {
             let mut carry = State::load(helper).await?.records.carry().clone();
             // The daemon reports these itself.
             carry.clear_losses();
-            Stopped {
-                carry,
-                carried: Carried::read(helper).await?,
-            }
+            (carry, Carried::read(helper).await)
         }
     };
     let directory = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory)
@@ -150,6 +160,7 @@ async fn export(
         false => read_vault(aegis, mode).await?,
     };
     let secrets = Secrets(vault.0.0.clone());
+    let carried = Carried::or_obsolete(carried, &carry, &vault.1)?;
     let (carried, exported) = carried.renew(aegis, vault, mode, &carry).await?;
     let activity = match earlier.is_some_and(|it| it.0 == secrets.0) {
         true => Activity::Quiet,
@@ -164,6 +175,7 @@ async fn export(
     if !process.is_running() {
         return Err(has_exited());
     }
+    let carried = carried.encrypt(key)?;
     json_file::write(&path(helper), &Stopped { carry, carried })?;
     Ok(secrets)
 }
@@ -174,7 +186,7 @@ pub(super) async fn discard(helper: &Helper) -> Result<(), DataError> {
 
 /// Returns the process of an export that the daemon has not adopted, if that process still runs.
 async fn exported_process(helper: &Helper) -> Result<Option<ProcessIdentity>, DataError> {
-    let stopped = carried::read::<Stopped>(&path(helper)).await?;
+    let stopped = read(helper).await?;
     Ok(stopped.and_then(|it| running_holder(&it.carry)))
 }
 
@@ -201,17 +213,23 @@ pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), DataError> 
 }
 
 /// Makes the export of a process that has exited the daemon's own. Safe to repeat.
-pub(super) async fn adopt(helper: &Helper, state: &mut StateGuard<'_>) -> Result<(), DataError> {
+pub(super) async fn adopt(
+    helper: &Helper,
+    key: ExportKey,
+    state: &mut StateGuard<'_>,
+) -> Result<(), DataError> {
     let files = carried::with_unfinished(path(helper));
     if !files.iter().any(|it| it.exists()) {
         return Ok(());
     }
     let _lock = lock(helper).await?;
-    if let Some(Stopped { carry, carried }) = carried::read(&path(helper)).await? {
+    if let Some(Stopped { carry, carried }) = read(helper).await? {
         if running_holder(&carry).is_some() {
             return Ok(());
         }
-        carried.write(helper).await?;
+        let encrypt = move || carried.map_or(Ok(None), |it| it.into_encrypted(&key));
+        let encrypted = run_blocking(encrypt).await?;
+        carried::write(helper, encrypted).await?;
         state.records.carry_mut().adopt(carry);
         state.persist().await?;
     }

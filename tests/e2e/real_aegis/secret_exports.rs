@@ -1,0 +1,85 @@
+//! Tests what a crash of the real Aegis does while its secrets are exported.
+
+use std::fs;
+
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::programs::words;
+use aegis_updates_testbed::support::wait::wait_until;
+use reqwest::Method;
+use rustix::process::Signal;
+use serde_json::{Map, Value, json};
+
+use super::node::Node;
+use super::{EXPORT_FILE, NEW, prebuilt_server};
+use crate::data_loss::assert_output;
+use crate::rounds::data::processes;
+
+async fn set_secret(node: &Node, name: &str, value: &str) {
+    let path = format!("vault/secrets/{name}");
+    let body = Some(json!({ "value": value }));
+    node.client.send(Method::PUT, &path, body).await.unwrap();
+}
+
+async fn served_secrets(node: &Node) -> Option<Value> {
+    let list = node.client.get("vault/secrets").await.ok()?;
+    let mut secrets = Map::new();
+    for name in list["keys"].as_array()? {
+        let name = name.as_str()?;
+        let path = format!("vault/secrets/{name}");
+        let secret = node.client.get(&path).await.ok()?;
+        secrets.insert(name.to_owned(), secret["value"].clone());
+    }
+    Some(Value::Object(secrets))
+}
+
+async fn wait_for_status(node: &Node, phrase: &str) {
+    wait_until(WAIT_TIMEOUT, phrase, async || {
+        words(&node.run("status").await).contains(phrase)
+    })
+    .await;
+}
+
+/// Kills the database, and waits until its successor responds.
+async fn crash(node: &Node) {
+    let pid = processes::database(&node.path("data")).unwrap();
+    assert!(processes::signal(pid, Signal::KILL));
+    wait_until(WAIT_TIMEOUT, "the database has restarted", async || {
+        processes::database(&node.path("data")).is_some_and(|it| it != pid)
+            && node.client.get("vault/status").await.is_ok()
+    })
+    .await;
+}
+
+async fn wait_for_secrets(node: &Node, expected: &Value) {
+    wait_until(WAIT_TIMEOUT, "the secrets are imported", async || {
+        served_secrets(node).await.as_ref() == Some(expected)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server: cargo xtask test --real"]
+async fn export_without_its_key_is_reported_and_kept() {
+    let node = Node::start(&prebuilt_server(NEW)).await;
+    set_secret(&node, "card", "hush-4711").await;
+    let drain = "node drain n1 --reason kernel --allow-downtime --drain-grace 100ms";
+    assert_output(&node.run_plan(drain).await, 0, &["exported"]);
+    let export = fs::read_to_string(node.path(EXPORT_FILE)).unwrap();
+    assert!(!export.contains("hush-4711"), "{export}");
+
+    let key = node.path(".aegis-server.aegis-updates-key");
+    let saved_key = node.path("saved-key");
+    fs::rename(&key, &saved_key).unwrap();
+    wait_for_status(&node, "cannot be decrypted").await;
+    crash(&node).await;
+    wait_until(WAIT_TIMEOUT, "the import fails", async || {
+        let log = fs::read_to_string(node.path("daemon.log")).unwrap();
+        log.contains("cannot be decrypted")
+    })
+    .await;
+    assert_eq!(fs::read_to_string(node.path(EXPORT_FILE)).unwrap(), export);
+
+    fs::rename(&saved_key, &key).unwrap();
+    wait_for_secrets(&node, &json!({ "card": "hush-4711" })).await;
+    assert_eq!(node.reported_loss().await, None);
+}
