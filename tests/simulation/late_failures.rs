@@ -58,7 +58,7 @@ struct Case {
     release: Digest,
     /// The index of the member that fails.
     victim: usize,
-    /// The secrets that the host exported before the update.
+    /// The secrets in the host's export. Earlier deletions by clients have reached it.
     exported: Rows,
     /// The records of the torn model that the update's copy holds too.
     torn_rows: Rows,
@@ -211,7 +211,6 @@ fn reach_moment(world: &mut World, case: &mut Case) -> Result<(), Violation> {
     };
     wait_until(world, "the first soak", |it| soaking(it).is_some())?;
     case.victim = soaking(world).unwrap();
-    case.exported = world.members[case.victim].host.data.export.clone();
     let name = world.members[case.victim].name.clone();
     let is_paused = |world: &World| matches!(plan(world).status, Status::Paused { .. });
     match case.moment {
@@ -246,6 +245,7 @@ fn reach_moment(world: &mut World, case: &mut Case) -> Result<(), Violation> {
 /// Lets the release fail for as long as the node runs it.
 fn fail(world: &mut World, case: &mut Case, random: &mut Random) -> Result<(), Violation> {
     let (victim, began_ms) = (case.victim, world.now);
+    case.exported = world.members[victim].host.data.export.clone();
     if random.percent(70) {
         store_secret(world, victim);
     }

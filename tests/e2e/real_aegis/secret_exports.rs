@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::{Map, Value, json};
 
 use super::node::Node;
-use super::{EXPORT_FILE, NEW, prebuilt_server};
+use super::{EXPORT_FILE, NEW, leaks, prebuilt_server};
 use crate::data_loss::assert_output;
 use crate::rounds::data::processes;
 
@@ -82,4 +82,32 @@ async fn export_without_its_key_is_reported_and_kept() {
     fs::rename(&saved_key, &key).unwrap();
     wait_for_secrets(&node, &json!({ "card": "hush-4711" })).await;
     assert_eq!(node.reported_loss().await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server: cargo xtask test --real"]
+async fn crash_in_a_soak_revives_no_secret() {
+    let node = Node::start(&prebuilt_server(NEW)).await;
+    for name in ["kept", "revoked", "rotated"] {
+        set_secret(&node, name, "old").await;
+    }
+    let restart =
+        "restart --allow-downtime --soak 10m --drain-grace 100ms --ready-settle 0s --detach";
+    assert_output(&node.run_plan(restart).await, 0, &[]);
+    wait_for_status(&node, "soaking").await;
+
+    let client = &node.client;
+    let deletion = client.send(Method::DELETE, "vault/secrets/revoked", None);
+    deletion.await.unwrap();
+    set_secret(&node, "added", "new").await;
+    set_secret(&node, "rotated", "new").await;
+    // The import writes these in this order, so the wait below cannot end before a revival.
+    let expected = json!({ "added": "new", "kept": "old", "rotated": "new" });
+    wait_until(WAIT_TIMEOUT, "the export is renewed", async || {
+        let printed = leaks::decrypt(&node.path(EXPORT_FILE)).await;
+        serde_json::from_slice::<Value>(&printed).unwrap() == expected
+    })
+    .await;
+    crash(&node).await;
+    wait_for_secrets(&node, &expected).await;
 }

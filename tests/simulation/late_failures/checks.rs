@@ -95,7 +95,7 @@ fn is_back(world: &World, case: &Case) -> bool {
     is_old && host.data.records.restart().is_none()
 }
 
-/// Accepting the loss of a hung process's changes keeps the secrets from before the update.
+/// Accepting the loss of a hung process's changes keeps the secrets of its last export.
 fn check_secrets(world: &World, case: &Case) -> Result<(), Violation> {
     let data = &world.members[case.victim].host.data;
     // A process that responds is exported again, with the changes of its clients.

@@ -138,8 +138,6 @@ impl Aegis {
 
     /// Reads up to `limit` secrets.
     pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, DataError> {
-        // The import will have to log in.
-        self.forget_session();
         let mut secrets = Secrets::default();
         let mut unread = Vec::new();
         let mut names = self.list_secrets().await?;

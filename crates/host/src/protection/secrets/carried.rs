@@ -267,13 +267,26 @@ fn shield_refusal(why: DataError, had_settings: bool) -> Result<Option<DataError
     }
 }
 
+/// Whether reading the secrets begins with a new login.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Login {
+    /// Shows that the import will be able to log in.
+    Repeat,
+    /// For a reader that may run every second, because Aegis limits the rate of logins.
+    Reuse,
+}
+
 /// Returns the secrets, and what the vault holds apart from them.
 pub(super) async fn read_vault(
     aegis: &Aegis,
     mode: ExportMode,
+    login: Login,
 ) -> Result<(Secrets, Vec<Loss>), DataError> {
     let status = aegis.vault_status().await?;
     let total = status.secret_count + status.transit_key_count;
+    if login == Login::Repeat && status.secret_count > 0 && !status.sealed {
+        aegis.forget_session();
+    }
     let secrets = match mode {
         _ if status.secret_count == 0 => Ok(Secrets::default()),
         _ if status.sealed => Err(DataError::sealed()),

@@ -5,7 +5,7 @@
 //! | When | Trigger | Code |
 //! |---|---|---|
 //! | A plan is about to stop the database | `procedure::protect`, once clients are shut out | `Secrets::export` |
-//! | An operator drains the node, or the vault changes during that drain | `protection::reboot`, and `CarryStep::RenewExport` | `Secrets::export` |
+//! | An operator drains the node, or the vault changes during that drain or while a plan keeps its export | `protection::reboot`, and `CarryStep::RenewExport` | `Secrets::export` |
 //! | systemd is about to stop the database outside a plan | The unit that `stop_unit` creates | `stop_export` |
 //!
 //! Each needs `database.carry_secrets`, a login and an unsealed vault. The last one also needs
@@ -34,7 +34,7 @@ use aegis_updates_model::data::carry::{
 };
 use aegis_updates_model::data::error::DataError;
 
-use self::carried::{Carried, keep_replaced, paths, probe, read_vault, replaced_problem};
+use self::carried::{Carried, Login, keep_replaced, paths, probe, read_vault, replaced_problem};
 use self::encryption::ExportKey;
 pub(crate) use self::monitor::SecretsMonitor;
 use self::stop_unit::StopUnit;
@@ -98,8 +98,17 @@ impl Secrets {
         {
             unit.disarm();
         }
-        let vault = read_vault(aegis, mode).await?;
+        // A stop that begins during this export writes a newer one, which must stay.
+        let replaces_stop_export = stop_export::path(helper).exists();
         let carry = state.records.carry();
+        let is_renewal = mode == ExportMode::Replace
+            && state.records.restart().is_none()
+            && !carry.export().is_empty();
+        let login = match is_renewal {
+            true => Login::Reuse,
+            false => Login::Repeat,
+        };
+        let vault = read_vault(aegis, mode, login).await?;
         let earlier = Carried::read(helper).await;
         let earlier = match Carried::or_obsolete(earlier, carry, &vault.1) {
             Err(why @ DataError::ExportKeyLost { .. }) => {
@@ -118,7 +127,9 @@ impl Secrets {
         let key = self.key();
         let encrypted = run_blocking(move || carried.encrypt(&key)).await?;
         carried::write(helper, encrypted).await?;
-        stop_export::discard(helper).await?;
+        if replaces_stop_export {
+            stop_export::discard(helper).await?;
+        }
         Ok(exported)
     }
 

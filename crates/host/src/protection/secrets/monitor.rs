@@ -10,7 +10,7 @@ use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_node::data::carry_step::{CarryFacts, CarryStep, PlanActivity, next_carry_step};
 use aegis_updates_node::data::procedure;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::carried::paths;
 use super::stop_unit::Arming;
@@ -23,6 +23,11 @@ use crate::protection::state::State;
 
 /// An Aegis without users logs a warning for each request, so this cannot be much shorter.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a renewal in a plan may hold the state's lock, which a rollback needs.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
+/// After a renewal in a plan, the next waits this many times its duration. A large vault that keeps
+/// changing would otherwise be read without a pause while it serves clients.
+const RENEWAL_PAUSE_FACTOR: u32 = 2;
 
 pub(crate) struct SecretsMonitor<'a> {
     protector: &'a Protector,
@@ -37,6 +42,7 @@ pub(crate) struct SecretsMonitor<'a> {
 struct HolderWatch {
     process: Option<ProcessIdentity>,
     next_check: Option<Instant>,
+    next_renewal: Option<Instant>,
     /// The time of the vault's files when its names were last recorded.
     named_unix_ms: Option<u64>,
     volatile: VolatileWatch,
@@ -77,7 +83,10 @@ impl<'a> SecretsMonitor<'a> {
                 false => Ok(Vec::new()),
             },
             CarryStep::RenewExport => {
-                self.renew_export().await?;
+                match facts.plan {
+                    PlanActivity::DrainsNode => self.renew_export().await?,
+                    _ => self.renew_while_serving().await,
+                }
                 self.watch(&state).await.map(|()| Vec::new())
             }
             CarryStep::DropExport | CarryStep::RecordVault => {
@@ -119,8 +128,8 @@ impl<'a> SecretsMonitor<'a> {
         let plan = self.plan_activity();
         // A crash before the first secret is recorded can go unreported.
         let seems_empty = carry.holder().is_some_and(|it| !it.has_stored_secrets());
-        let reads_vault =
-            seems_empty || plan == PlanActivity::DrainsNode || self.holder.is_check_due();
+        let may_renew = plan == PlanActivity::DrainsNode || !carry.export().is_empty();
+        let reads_vault = seems_empty || may_renew || self.holder.is_check_due();
         let written = reads_vault.then(|| self.vault_written(state)).flatten();
         Ok(CarryFacts {
             plan,
@@ -177,11 +186,31 @@ impl<'a> SecretsMonitor<'a> {
     }
 
     async fn renew_export(&self) -> Result<(), DataError> {
-        match Session::try_begin(self.protector).await? {
-            Some(mut session) => Box::pin(procedure::export_for_reboot(&mut session))
-                .await
-                .map(drop),
-            None => Ok(()),
+        let Some(mut session) = Session::try_begin(self.protector).await? else {
+            return Ok(());
+        };
+        // A restart may have begun since this pass read the state. It makes its own export.
+        if session.state.records.carry_between_restarts().is_some() {
+            Box::pin(procedure::export_for_reboot(&mut session)).await?;
+        }
+        Ok(())
+    }
+
+    /// Renews the export without delaying a rollback for long, or loading the database continuously.
+    async fn renew_while_serving(&mut self) {
+        let began = Instant::now();
+        if self.holder.next_renewal.is_some_and(|at| began < at)
+            || !self.protector.site.adapter.health().await.healthy
+        {
+            return;
+        }
+        let renewed = timeout(RENEWAL_TIMEOUT, self.renew_export()).await;
+        self.holder.next_renewal = Some(Instant::now() + began.elapsed() * RENEWAL_PAUSE_FACTOR);
+        // An error would also postpone the monitor's reaction to a crash.
+        match renewed {
+            Ok(Ok(())) => {}
+            Ok(Err(why)) => tracing::warn!(%why, "cannot renew the export of the secrets"),
+            Err(_) => tracing::warn!("timed out renewing the export of the secrets"),
         }
     }
 

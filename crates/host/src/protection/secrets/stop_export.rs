@@ -17,7 +17,7 @@ use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::carried::{self, Carried, read_vault};
+use super::carried::{self, Carried, Login, read_vault};
 use super::encryption::ExportKey;
 use super::{memory_in, volatile};
 use crate::helper::file_jobs::Location;
@@ -78,7 +78,7 @@ pub async fn is_planned(helper: &Helper) -> bool {
 
 /// Describes what an export would lack if it ran now.
 pub async fn find_obstacle(aegis: &Aegis) -> Option<String> {
-    match read_vault(aegis, ExportMode::Probe).await {
+    match read_vault(aegis, ExportMode::Probe, Login::Repeat).await {
         Ok((_, left)) => Some(format!(
             "what cannot be exported from the {}",
             left.first()?
@@ -157,7 +157,7 @@ async fn export(
     let mode = carry.export_mode();
     let vault: (Secrets, _) = match aegis.keeps_secrets(launch, directory.as_deref()).await {
         true => Default::default(),
-        false => read_vault(aegis, mode).await?,
+        false => read_vault(aegis, mode, Login::Reuse).await?,
     };
     let secrets = Secrets(vault.0.0.clone());
     let carried = Carried::or_obsolete(carried, &carry, &vault.1)?;

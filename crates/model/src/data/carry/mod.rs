@@ -1,8 +1,8 @@
 //! Tracks what exists only in the memory of the database's process, such as Aegis's secrets.
 //!
 //! The host exports it before a stop and imports it into the next process. The export stays until
-//! the plan ends, so it also survives a release that crashes during the soak. The values never reach
-//! this crate.
+//! the plan ends, so it also survives a release that crashes during the soak, and is renewed whenever
+//! the vault changes. The values never reach this crate.
 
 mod state;
 mod stored;

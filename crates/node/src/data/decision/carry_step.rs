@@ -61,7 +61,8 @@ pub enum CarryStep {
     Recover,
     /// Once a process serves, give it what it is owed, and make it the holder.
     Import,
-    /// Export again. Clients that bypass the load balancer can still write to a drained node.
+    /// Export again, so that a crash neither loses a new secret nor revives a revoked one. Clients that
+    /// bypass the load balancer can also write to a drained node.
     RenewExport,
     /// Delete the export, so that secrets are on disk no longer than necessary.
     DropExport,
@@ -75,13 +76,15 @@ pub enum CarryStep {
 pub fn next_carry_step(carry: &Carry, facts: &CarryFacts) -> CarryStep {
     let has_holder_exited = carry.holder().is_some() && !facts.is_holder_running;
     let is_owed = carry.is_import_due() || carry.is_in_doubt();
+    let keeps_export = facts.plan == PlanActivity::DrainsNode
+        || (facts.needs_export() && !carry.export().is_empty());
     if facts.is_stop_pending {
         CarryStep::Wait
     } else if has_holder_exited || !carry.lost().is_empty() {
         CarryStep::Recover
     } else if is_owed || carry.holder().is_none() {
         CarryStep::Import
-    } else if facts.plan == PlanActivity::DrainsNode && facts.has_vault_changed {
+    } else if keeps_export && facts.has_vault_changed {
         CarryStep::RenewExport
     } else if facts.has_export_file && !facts.needs_export() {
         CarryStep::DropExport
@@ -113,10 +116,18 @@ mod tests {
             (Idle, "holder running changed", RecordVault),
             (Idle, "holder running export", DropExport),
             (Idle, "holder running export failing", Watch),
-            (Active, "holder running export changed", Watch),
+            (Idle, "holder running export changed", DropExport),
+            (Idle, "holder running export failing changed", RenewExport),
+            (Active, "holder running export", Watch),
+            (Active, "holder running export changed", RenewExport),
+            (Active, "holder running changed", RecordVault),
+            (Active, "holder running due export changed", Import),
+            (Active, "holder export changed", Recover),
+            (DrainsNode, "holder running changed", RenewExport),
             (DrainsNode, "holder running export", Watch),
             (DrainsNode, "holder running export changed", RenewExport),
             (Unknown, "holder running export", Watch),
+            (Unknown, "holder running export changed", RenewExport),
             (Unknown, "holder running export rebooted", DropExport),
         ] {
             let has = |word| conditions.contains(word);
