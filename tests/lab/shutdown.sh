@@ -51,13 +51,13 @@ move_pm2_to_scope() {
     grep 'session-.*scope' "/proc/$(pid_of 7001)/cgroup"
 }
 
-set_up_without_export_key() {
-    set_up
-    sed -i /^export_at_shutdown/d $CONFIG
-    systemctl stop 'aegis-updates-secrets-*' $DAEMON
-    systemctl start $DAEMON
+# These are the commands of the Ansible role.
+adopt_without_set_up() {
+    aegis-updates adopt --yes
+    aegis-updates cluster init
+    systemctl enable --quiet --now $DAEMON
+    within 60 aegis-updates node arm --all
     expect_ok
-    touch uncovered
 }
 
 # Clients
@@ -287,8 +287,8 @@ free_disk() {
     rm "$STATE/filler"
 }
 
-forbid_export() {
-    sed -i '/^\[database\]/a carry_secrets = false' $CONFIG
+turn_off() { # KEY
+    sed -i "/^\[database\]/a $1 = false" $CONFIG
     systemctl restart $DAEMON
     touch uncovered
     expect_ok
@@ -297,10 +297,10 @@ forbid_export() {
 # The daemon must be disabled, so that it cannot have imported and deleted an export.
 expect_no_export() { has_no_export; enable_daemons; expect_loss vault 7001; }
 
-type_step_from_doctor() {
-    aegis-updates doctor > doctor.log 2>&1 || true
-    cat doctor.log
-    type_command "$(quoted_command 'adopt --set-up' doctor.log)"
+restore_default() {
+    aegis-updates doctor 2>&1 | grep 'export_at_shutdown'
+    sed -i /^export_at_shutdown/d $CONFIG
+    systemctl restart $DAEMON
     within 20 has_unit 7001
     rm uncovered
 }

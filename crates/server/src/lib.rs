@@ -39,7 +39,7 @@ pub use self::daemon::shutdown_export::{
 pub mod adopt {
     pub use crate::daemon::adopt::credentials::{
         configure as configure_credentials, default_path as default_credentials_path,
-        enable_export, write as write_credentials,
+        write as write_credentials,
     };
     pub use crate::daemon::adopt::{
         AdoptOptions, Adoption, DetectedNode, GeneratedConfig, OtherHost, adopt, describe_split,

@@ -43,12 +43,12 @@ const PM2: &str = "\
 const SUPERVISOR: &str = "\
     reboots: REBOOT expect_kept; grep aegis-updates-database /proc/$(pid_of 7001)/cgroup; delete_secret first 7001 REBOOT expect_kept
     sealed: vault 7001 seal -X POST REBOOT expect_loss vault 7001
-    forbidden: forbid_export; systemctl disable $DAEMON REBOOT expect_no_export";
+    forbidden: turn_off carry_secrets; systemctl disable $DAEMON REBOOT expect_no_export";
 
-/// The configuration has no `export_at_shutdown`.
-const WITHOUT_EXPORT_KEY: &str = "\
-    no-consent: systemctl disable $DAEMON REBOOT expect_no_export
-    consent: type_step_from_doctor REBOOT expect_kept
+const WITHOUT_SET_UP: &str = "\
+    default: REBOOT expect_kept
+    off: turn_off export_at_shutdown; systemctl disable $DAEMON REBOOT expect_no_export
+    on-again: restore_default REBOOT expect_kept
     leave: leave_and_check";
 
 #[test]
@@ -77,10 +77,10 @@ fn secrets_survive_under_the_supervisor_with_a_login() {
 
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
-fn host_without_the_export_key_exports_only_with_consent() {
+fn host_without_the_set_up_exports_unless_that_is_turned_off() {
     let machine = boot(Manager::Systemd, 1);
-    machine.run("set_up_without_export_key");
-    run_cases(&machine, WITHOUT_EXPORT_KEY);
+    machine.run("adopt_without_set_up");
+    run_cases(&machine, WITHOUT_SET_UP);
 }
 
 /// The second node has no `--data-dir`.

@@ -83,7 +83,7 @@ pub struct Database {
     pub credentials_file: Option<PathBuf>,
     /// Whether Aegis's secrets and shield settings are carried across a restart. Defaults to true.
     pub carry_secrets: Option<bool>,
-    /// Whether they are also exported when systemd stops the database. Defaults to false.
+    /// Whether they are also exported when systemd stops the database. Defaults to true.
     pub export_at_shutdown: Option<bool>,
     /// Whether new requests to Aegis wait during a planned restart. Defaults to true.
     pub clients_wait: Option<bool>,
@@ -152,7 +152,9 @@ pub enum RejoinEvidence {
 
 impl Database {
     pub(crate) fn exports_at_shutdown(&self) -> bool {
-        self.export_at_shutdown == Some(true) && self.carry_secrets != Some(false)
+        self.adapter == Adapter::Aegis
+            && self.export_at_shutdown != Some(false)
+            && self.carry_secrets != Some(false)
     }
 
     /// `config` is the path of this configuration.

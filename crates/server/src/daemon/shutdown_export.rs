@@ -110,7 +110,9 @@ pub(super) async fn check(
         })
     } else if database.carry_secrets == Some(false) {
         empties("`database.carry_secrets` forbids an export")
-    } else if database.exports_at_shutdown() && secrets::has_stop_unit(config.node.name.as_str()) {
+    } else if database.export_at_shutdown == Some(false) {
+        empties("`database.export_at_shutdown` is off")
+    } else if secrets::has_stop_unit(config.node.name.as_str()) {
         // A second attempt would bring the account closer to a lockout.
         if has_login_failed {
             empties("The export cannot log in; fix the login first")
@@ -119,18 +121,16 @@ pub(super) async fn check(
             obstacle.map(|it| format!("a reboot or `systemctl restart` loses {it}"))
         }
     } else {
-        match DaemonUnit::for_config(path).map(|it| it.name()) {
-            None => empties("The daemon is not a systemd service, so drain the node first"),
-            Some(_) if database.exports_at_shutdown() && !is_daemon_running(config) => return None,
-            Some(unit) if database.exports_at_shutdown() => empties(&format!(
-                "The export is not active. Run `systemctl restart {unit}`; `journalctl -u {unit}` shows any error"
-            )),
-            Some(_) if database.export_at_shutdown.is_some() => {
-                empties("`database.export_at_shutdown` is off")
+        match DaemonUnit::for_config(path) {
+            Some(_) if !is_daemon_running(config) => return None,
+            Some(unit) if unit.is_active() => {
+                let unit = unit.name();
+                empties(&format!(
+                    "The export is not active, and needs a daemon that runs as root. Run `systemctl restart {unit}`; \
+                     `journalctl -u {unit}` shows any error"
+                ))
             }
-            Some(_) => empties(
-                "To keep the secrets in an encrypted file meanwhile, run `aegis-updates adopt --set-up`, which also arms this host's nodes",
-            ),
+            _ => empties("The daemon is not a systemd service, so drain the node first"),
         }
     };
     Some(Finding {
@@ -138,4 +138,27 @@ pub(super) async fn check(
         problem,
         is_warning: true,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn aegis_is_exported_unless_the_file_turns_that_off() {
+        for (setting, expected) in [
+            ("", true),
+            ("export_at_shutdown = true", true),
+            ("export_at_shutdown = false", false),
+            ("carry_secrets = false", false),
+            ("adapter = 'http'", false),
+        ] {
+            let text = format!(
+                "[node]\nname = 'db1'\n[database]\naddress = 'http://127.0.0.1:9090'\n\
+                 install_path = '/opt/aegis/db'\n{setting}"
+            );
+            let config: Config = toml::from_str(&text).unwrap();
+            assert_eq!(config.database.exports_at_shutdown(), expected, "{setting}");
+        }
+    }
 }

@@ -15,19 +15,14 @@ use crate::daemon::command::fail;
 use crate::daemon::command::local_daemon::{Daemon, REPEAT};
 use crate::daemon::command::login::{self, Mode};
 
-/// Prints each warning of `doctor` once, and returns them. Changes nothing. `exports` is set if the
-/// set-up will turn the export at shutdown on.
+/// Prints each warning of `doctor` once, and returns them. Changes nothing.
 pub(crate) async fn warn(
     configs: &[&GeneratedConfig],
-    exports: bool,
     mode: Mode,
 ) -> Result<BTreeSet<String>, Exit> {
     let mut nodes = BTreeMap::<String, Vec<&str>>::new();
     for generated in configs {
-        let mut config = load(generated)?;
-        if exports {
-            config.database.export_at_shutdown.get_or_insert(true);
-        }
+        let config = load(generated)?;
         let mut found = Vec::from_iter(check_clock(&config));
         found.extend(secret_warnings(&config, &generated.path, generated.node.pid).await);
         found.extend(login::missing_login_warning(generated, &config, mode).await);

@@ -88,7 +88,7 @@ pub(crate) async fn run(options: &AdoptOptions, globals: &Globals) -> Result<(),
         changed |= private_copy::provide(generated).await?;
     }
     for generated in configs {
-        changed |= configure(generated, adoption.exports_at_shutdown, mode).await?;
+        changed |= configure(generated, mode).await?;
         daemons.push(prepare(generated).await?);
     }
     checks::require_passed(&daemons, &mut shown).await?;
@@ -200,7 +200,7 @@ async fn describe(adoption: &Adoption, role: Role, mode: Mode) -> Result<BTreeSe
             checked.push(generated);
         }
     }
-    let mut shown = checks::warn(&checked, adoption.exports_at_shutdown, mode).await?;
+    let mut shown = checks::warn(&checked, mode).await?;
     if role != Role::Joiner && adoption.other_hosts.is_empty() {
         shown.extend(checks::warn_of_local_peers(&adoption.configs).await?);
     }
@@ -219,17 +219,13 @@ fn read_ticket(globals: &Globals) -> Result<JoinTicket, Exit> {
 
 /// Writes the configuration and the login, and restarts a daemon that runs with an earlier
 /// configuration. Returns whether anything changed.
-async fn configure(generated: &GeneratedConfig, exports: bool, mode: Mode) -> Result<bool, Exit> {
+async fn configure(generated: &GeneratedConfig, mode: Mode) -> Result<bool, Exit> {
     if !generated.is_adopted {
         generated.write().map_err(fail_storage)?;
     }
     let before = Daemon::load(&generated.path)?;
     let has_new_login = login::set_up(generated, mode, before.unit.is_active()).await;
-    let enables_export = exports && before.config.database.export_at_shutdown.is_none();
-    if enables_export {
-        adopt::enable_export(&generated.path).map_err(fail_storage)?;
-    }
-    // An interrupted run may have enabled the export without restarting the daemon.
+    // An operator may have turned the export on without restarting the daemon.
     let after = Daemon::load(&generated.path)?;
     let is_outdated = is_export_pending(&after.config)
         || after.config.database.credentials_file != before.config.database.credentials_file;
@@ -237,7 +233,7 @@ async fn configure(generated: &GeneratedConfig, exports: bool, mode: Mode) -> Re
         after.unit.stop();
         after.start()?;
     }
-    Ok(has_new_login || enables_export)
+    Ok(has_new_login)
 }
 
 /// Creates the other files that a configured daemon needs for its first start.

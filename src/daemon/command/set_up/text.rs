@@ -64,10 +64,6 @@ pub(crate) fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Ro
     if nodes.iter().any(|node| node.moves_to.is_some()) {
         text += "- copy the shared binary to /opt/aegis-updates/NODE; a node moves to its copy in its next roll or restart\n";
     }
-    if adoption.exports_at_shutdown {
-        text +=
-            "- keep the secrets across a reboot, in an encrypted file that only root can read\n";
-    }
     text += "- start a daemon for each node, now and at every boot\n";
     text + match role {
         Role::OnlyHost => "- form a cluster that accepts only uploaded releases, and arm its nodes",

@@ -1,5 +1,4 @@
-//! Configures what the daemon needs to keep the secrets: a database login, and the export at a
-//! shutdown. All functions block.
+//! Configures the database login, which the daemon needs to keep the secrets. All functions block.
 
 use std::fs::{self, Permissions};
 use std::io::{self, Write as _};
@@ -9,7 +8,7 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_database::aegis::Credentials;
 use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::{files, guarded};
-use toml_edit::{DocumentMut, Value};
+use toml_edit::DocumentMut;
 
 /// Returns the default credentials file of a configuration: `database.credentials` beside
 /// `config.toml`, and `NAME.credentials` beside `NAME.toml`.
@@ -34,25 +33,15 @@ pub fn write(
     replace(path, &credentials.to_text(), &owner, 0o600)
 }
 
-/// Sets `database.credentials_file`.
+/// Sets `database.credentials_file`, and keeps the rest of the configuration as it is written.
 pub fn configure(config_path: &Path, path: &Path) -> Result<(), files::Error> {
-    let invalid = || io_context("edit", config_path)(io::ErrorKind::InvalidData.into());
-    let path = path.to_str().ok_or_else(invalid)?;
-    set_database_key(config_path, "credentials_file", path.into())
-}
-
-/// Sets `database.export_at_shutdown`.
-pub fn enable_export(config_path: &Path) -> Result<(), files::Error> {
-    set_database_key(config_path, "export_at_shutdown", true.into())
-}
-
-/// Keeps the rest of the configuration as it is written.
-fn set_database_key(config_path: &Path, key: &str, value: Value) -> Result<(), files::Error> {
     let edit = || {
         // The parser's error quotes the file, which can contain secrets.
-        let invalid = |_| io::Error::from(io::ErrorKind::InvalidData);
-        let mut document: DocumentMut = files::read_text(config_path)?.parse().map_err(invalid)?;
-        document["database"][key] = toml_edit::value(value);
+        let invalid = || io::Error::from(io::ErrorKind::InvalidData);
+        let text = files::read_text(config_path)?;
+        let mut document: DocumentMut = text.parse().map_err(|_| invalid())?;
+        let path = path.to_str().ok_or_else(invalid)?;
+        document["database"]["credentials_file"] = toml_edit::value(path);
         Ok((document.to_string(), config_path.metadata()?))
     };
     let (text, metadata) = edit().map_err(io_context("edit", config_path))?;

@@ -82,8 +82,6 @@ pub struct Adoption {
     pub warnings: Vec<String>,
     /// The hosts of the databases' remote peers. Empty without `--set-up`.
     pub other_hosts: Vec<OtherHost>,
-    /// The set-up turns `database.export_at_shutdown` on wherever that key is not set.
-    pub exports_at_shutdown: bool,
 }
 
 /// The addresses of a new daemon.
@@ -128,11 +126,6 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
     let mut ports = Ports::of(&installed);
     let names = naming::assign(&databases, options, &installed)?;
     let mut warnings = Vec::new();
-    // If the operator has turned the export off for one node, it stays off for the others.
-    let is_allowed = |it: &Config| {
-        ![it.database.export_at_shutdown, it.database.carry_secrets].contains(&Some(false))
-    };
-    let exports_at_shutdown = options.set_up && installed.iter().all(|(_, it)| is_allowed(it));
     let configs = databases.iter().zip(names).map(|(database, (name, path))| {
         let existing = load::load(&path, []).ok().filter(|config| {
             describes(config, database)
@@ -171,14 +164,7 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
             is_exposed,
             is_advertised,
         };
-        let mut config = generate(
-            database,
-            detected,
-            path,
-            existing.is_some(),
-            &network,
-            exports_at_shutdown,
-        )?;
+        let mut config = generate(database, detected, path, existing.is_some(), &network)?;
         match save_risk {
             Some(risk) if options.set_up => warnings.push(format!("{}: {risk}.", config.node.name)),
             Some(risk) => config.summary.push(format!("warning: {risk}.")),
@@ -192,7 +178,6 @@ pub fn adopt(options: &AdoptOptions) -> anyhow::Result<Adoption> {
         left_out,
         warnings,
         other_hosts,
-        exports_at_shutdown,
     })
 }
 
@@ -288,7 +273,6 @@ fn generate(
     path: PathBuf,
     is_adopted: bool,
     network: &Network,
-    exports_at_shutdown: bool,
 ) -> anyhow::Result<GeneratedConfig> {
     let mut summary = database.describe();
     let node_id = CommandLine::of(&database.launch).node_id;
@@ -363,9 +347,6 @@ fn generate(
     if let Some(certificate) = tls_certificate {
         let source = path_outside_service(database.pid, certificate);
         set_string(&mut database_table, "ca_file", source.display());
-    }
-    if exports_at_shutdown {
-        database_table.insert("export_at_shutdown".to_owned(), Value::Boolean(true));
     }
     let install_note =
         configure_install(&mut database_table, database, detected.moves_to.as_deref());
