@@ -171,6 +171,37 @@ fn purge_keeps_foreign_entries_beside_configurations_and_logs() {
     assert_eq!(remaining, foreign.map(|it| root.path(it)).into());
 }
 
+#[test]
+fn purge_keeps_every_export_and_its_key() {
+    let root = Root::new("");
+    let key = "var/lib/.aegis-updates-keys/aegis-updates.key";
+    let exports = [
+        "var/lib/aegis-updates/data-checks/carried.json",
+        "var/lib/aegis-updates/data-checks/replaced-secrets.json",
+        "var/lib/aegis-updates-db2/data-checks/stopped.json",
+    ];
+    let others = [
+        key,
+        "etc/aegis-updates/db2.toml",
+        "var/lib/aegis-updates/data-checks/state.json",
+    ];
+    exports.iter().chain(&others).for_each(|it| root.write(it));
+    let printed = root.purge();
+    let mut remaining = leaves(&root.path("var/lib"));
+    root.purge();
+    assert_eq!(leaves(&root.path("var/lib")), remaining);
+
+    assert!(remaining.remove(&root.path(key)));
+    assert_contains(&printed, &["var/lib/.aegis-updates-keys"]);
+    assert_eq!(remaining.len(), exports.len(), "{remaining:?}");
+    for path in &remaining {
+        root.assert_intact(path);
+        assert_contains(&printed, &[path.to_str().unwrap()]);
+    }
+    // A later installation must not find them.
+    assert!(exports.iter().all(|it| !root.path(it).exists()));
+}
+
 /// A store that survived behind its link would keep the host from joining again.
 #[test]
 fn linked_directories_are_emptied_and_their_links_kept() {

@@ -21,12 +21,14 @@ set_up_and_roll() {
 
 purge_without_restart() {
     each_node pid_of > pids
+    within 15 has_no_export
     purge_package
     each_node pid_of | diff - pids
     expect_secrets
     # The purge must recognize every file that the set-up, the plans and the reboot have created.
     exits_with 1 grep 'did not create' departure.log
     exits_with 1 compgen -G '/var/lib/aegis-updates*'
+    test -s /var/lib/.aegis-updates-keys/aegis-updates-axonml.key
     exits_with 3 systemctl is-active 'aegis-updates*.service'
     [ -z "$(nft list tables)" ]
 }
