@@ -169,8 +169,8 @@ pub fn release_commands() -> Vec<Command> {
     let update_metadata = Command::UpdateMetadata(UpdateMetadata { metadata });
     let window = "daily 00:00-00:00".parse().ok();
     let schedule = Command::ScheduleRolls(ScheduleRolls {
-        window,
-        cohorts: [].into(),
+        window: Some(window),
+        cohorts: None,
     });
     let publish = PublishPolicy::Sharing(SharingPolicy { enabled: false }).into();
     vec![trust, quarantine, update_metadata, lift, schedule, publish]
@@ -249,14 +249,12 @@ pub fn shared_state_commands() -> Vec<Command> {
         Command::PruneJournal(PruneJournal {
             chain: Digest::of(b"nothing"),
         }),
-        Command::PutScope(PutScope {
-            scope: Scope {
-                name: node_name(2),
-                nodes: [node_name(2)].into(),
-                approvers: ["nobody".to_owned()].into(),
-                rollback: None,
-            },
-        }),
+        Command::PutScope(PutScope::whole(Scope {
+            name: node_name(2),
+            nodes: [node_name(2)].into(),
+            approvers: ["nobody".to_owned()].into(),
+            rollback: None,
+        })),
         Command::EditScope(EditScope {
             name: node_name(2),
             add: [node_name(1)].into(),

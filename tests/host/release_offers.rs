@@ -121,12 +121,26 @@ async fn cohort_release_is_offered_only_to_its_cohort() {
         newest_offer(&["early"], &stored),
         ("1.2.0".to_owned(), not_before_ms)
     );
-    // Re-signing the release without a cohort offers it to every cluster.
-    fixture.sign("repository", &manifest("1.2.0")).await;
-    assert_eq!(
-        newest_offer(&[], &fixture.stored_repository().await),
-        ("1.2.0".to_owned(), None)
-    );
+    // Re-signing removes only the limit whose value is empty.
+    let for_all = Manifest {
+        cohort: Some(String::new()),
+        ..manifest("1.2.0")
+    };
+    let at_once = Manifest {
+        not_before: Some(String::new()),
+        ..manifest("1.2.0")
+    };
+    for (signed, version, start_ms) in [
+        (manifest("1.2.0"), "1.1.0", None),
+        (for_all, "1.2.0", not_before_ms),
+        (at_once, "1.2.0", None),
+    ] {
+        fixture.sign("repository", &signed).await;
+        assert_eq!(
+            newest_offer(&[], &fixture.stored_repository().await),
+            (version.to_owned(), start_ms)
+        );
+    }
 }
 
 #[tokio::test]
@@ -183,7 +197,7 @@ async fn copied_metadata_is_verified_offline() {
     assert!(fixture.read_copied(forged.collect()).await.is_err());
 }
 
-/// Re-adding a release to offer it to all clusters must not drop flags such as `back_up_data`.
+/// Re-adding a release must not drop its cohort, or flags such as `back_up_data`.
 #[tokio::test]
 async fn re_signing_preserves_safety_flags() {
     let fixture = RepositoryFixture::new().await;
@@ -206,7 +220,6 @@ async fn re_signing_preserves_safety_flags() {
     let mut critical = flagged.critical.clone();
     critical.sort();
     let expected = Manifest {
-        cohort: None,
         critical,
         ..flagged
     };

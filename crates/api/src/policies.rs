@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_model::base::nullable;
 use aegis_updates_model::plans::window::Window;
 pub use aegis_updates_model::releases::distribution::{DiscoveryPolicy, SharingPolicy};
 use serde::{Deserialize, Serialize};
@@ -24,6 +25,22 @@ pub struct ActivationPolicy {
     #[serde(default)]
     #[schema(value_type = Vec<String>)]
     pub cohorts: BTreeSet<String>,
+}
+
+/// A change to the activation policy. An omitted field keeps its value.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SetActivationPolicy {
+    /// The update window in which the newest signed release is rolled automatically. Null disables
+    /// automatic rolls.
+    #[serde(default, deserialize_with = "nullable::deserialize")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Window>)]
+    pub window: Option<Option<Window>>,
+    /// The cohorts that this cluster belongs to. An empty list removes them, and null keeps them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub cohorts: Option<BTreeSet<String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]

@@ -13,6 +13,7 @@ use aegis_updates_cluster::state_machine::scope_status::{
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{NodeName, PlanId, ScopeName};
+use aegis_updates_model::base::nullable;
 use aegis_updates_model::plans::plan;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::Status;
@@ -39,13 +40,17 @@ pub struct PutScopeRequest {
     #[schema(value_type = Vec<NodeName>)]
     pub nodes: BTreeSet<NodeName>,
     /// The IDs of the approvers' tokens, each of which needs a key. All of them must approve an
-    /// update in this scope, and no other token can.
-    #[serde(default)]
-    #[schema(value_type = Vec<String>)]
-    pub approvers: BTreeSet<String>,
-    /// The scope's rollback setting. If omitted, each plan's strategy applies.
-    #[serde(default)]
-    pub rollback: Option<RollbackPreference>,
+    /// update in this scope, and no other token can. If omitted or null, the scope keeps its
+    /// approvers. An empty list removes them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<String>>)]
+    pub approvers: Option<BTreeSet<String>>,
+    /// The scope's rollback setting. If omitted, the scope keeps its setting. Null removes it, so
+    /// that each plan's strategy applies.
+    #[serde(default, deserialize_with = "nullable::deserialize")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<RollbackPreference>)]
+    pub rollback: Option<Option<RollbackPreference>>,
 }
 
 /// A change to a scope's nodes that keeps its approvers and rollback setting.

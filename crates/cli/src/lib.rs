@@ -29,7 +29,6 @@ mod exit_code;
 mod follow;
 mod globals;
 mod journal_pages;
-mod lifts;
 mod options;
 mod parse;
 mod plan_control;

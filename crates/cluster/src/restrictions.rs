@@ -1,7 +1,6 @@
 //! Finds the restrictions that a change to a scope, the policy, the settings or the repository removes (R27).
 //!
-//! The state machine records each one in the journal, and the command line names them before it
-//! sends the change. Both use these functions, so they agree.
+//! The state machine records each one in the journal.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,7 +13,7 @@ use aegis_updates_model::releases::repository::{Metadata, Repository};
 use aegis_updates_model::scopes::{RollbackPreference, Scope};
 use serde::{Deserialize, Serialize};
 
-use crate::state_machine::commands::{ScheduleRolls, Settings};
+use crate::state_machine::commands::Settings;
 
 /// A restriction that an administrator or a publisher has set. The journal stores it, so its serialized names
 /// must not change.
@@ -49,7 +48,7 @@ pub enum Restriction {
 }
 
 /// Returns the restrictions of `before` that `after` lacks. `None` means that the scope is deleted.
-pub fn lifted_from_scope(before: &Scope, after: Option<&Scope>) -> Vec<Restriction> {
+pub(crate) fn lifted_from_scope(before: &Scope, after: Option<&Scope>) -> Vec<Restriction> {
     let uncovered_nodes = |successor: Option<&Scope>| {
         let nodes = successor.map_or_else(|| before.nodes.clone(), |it| &before.nodes - &it.nodes);
         (!nodes.is_empty()).then_some(nodes)
@@ -71,21 +70,25 @@ pub fn lifted_from_scope(before: &Scope, after: Option<&Scope>) -> Vec<Restricti
     approvers.chain(rollback).collect()
 }
 
-/// Returns the window and the cohorts of `before` that `after` lacks.
-pub fn lifted_from_policy(before: &ScheduleRolls, after: &ScheduleRolls) -> Vec<Restriction> {
+/// Returns the window and the cohorts of `before` that the new policy lacks.
+pub(crate) fn lifted_from_policy(
+    before: &Repository,
+    window: Option<&Window>,
+    cohorts: &BTreeSet<String>,
+) -> Vec<Restriction> {
     let window = before
         .window
         .clone()
-        .filter(|_| before.window != after.window)
+        .filter(|it| Some(it) != window)
         .map(|window| Restriction::Window { window });
-    let cohorts = (&before.cohorts - &after.cohorts)
+    let cohorts = (&before.cohorts - cohorts)
         .into_iter()
         .map(|cohort| Restriction::Cohort { cohort });
     window.into_iter().chain(cohorts).collect()
 }
 
 /// Returns the numbers of approvals that are lower in `after`.
-pub fn lifted_from_settings(before: &Settings, after: &Settings) -> Vec<Restriction> {
+pub(crate) fn lifted_from_settings(before: &Settings, after: &Settings) -> Vec<Restriction> {
     let approvals = (after.approvals < before.approvals).then_some(Restriction::Approvals {
         from: before.approvals,
         to: after.approvals,

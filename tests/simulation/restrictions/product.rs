@@ -89,8 +89,8 @@ impl Product {
                 name: scope.parse().unwrap(),
             }),
             Step::SetPolicy(window, ref cohorts) => self.submit(ScheduleRolls {
-                window: window.map(settings::to_window),
-                cohorts: cohorts.iter().map(ToString::to_string).collect(),
+                window: Some(window.map(settings::to_window)),
+                cohorts: Some(cohorts.iter().map(ToString::to_string).collect()),
             }),
             Step::SetApprovals(count) => self.set_approvals(count),
             Step::Quarantine(version) => self.submit(QuarantineRelease {
@@ -151,7 +151,7 @@ impl Product {
 
     fn set_scope(&mut self, scope_name: Name, scope: &Scope) -> Answer {
         let scope = settings::to_scope(scope_name, scope);
-        self.submit(PutScope { scope })
+        self.submit(PutScope::whole(scope))
     }
 
     fn edit_scope(&mut self, scope: Name, add: Option<Node>, remove: Option<Node>) -> Answer {

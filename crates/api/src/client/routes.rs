@@ -27,7 +27,9 @@ use crate::plans::{
     PlanNodes, PlanResponse, PlanWriteResponse, Plans, Preview, Restorable, Resume, Revisions,
     RollBack,
 };
-use crate::policies::{ActivationPolicy, DiscoveryPolicy, Evaluate, PolicyResponse, SharingPolicy};
+use crate::policies::{
+    DiscoveryPolicy, Evaluate, PolicyResponse, SetActivationPolicy, SharingPolicy,
+};
 use crate::records::{Records, Restore};
 use crate::releases::{
     Activation, Artifact, ImportMetadata, Quarantine, ReleaseResponse, Releases, Roots,
@@ -222,7 +224,7 @@ routes! {
 
     policies() -> PolicyResponse = get("/policies/activation/cluster");
     set_activation_policy() -> WriteOutcome =
-        put("/policies/activation/cluster", body: ActivationPolicy);
+        put("/policies/activation/cluster", body: SetActivationPolicy);
     set_discovery_policy() -> WriteOutcome =
         put("/policies/discovery/cluster", body: DiscoveryPolicy);
     set_sharing_policy() -> WriteOutcome = put("/policies/sharing/cluster", body: SharingPolicy);

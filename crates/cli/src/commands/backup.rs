@@ -11,11 +11,13 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::records::{Records, Restore, Row};
+use aegis_updates_api::scopes::{self, Scopes};
 use aegis_updates_api::snapshots::{ProposeSnapshot, SnapshotStatus};
 use aegis_updates_cluster::advice::restored_policy::confirm_command;
 use aegis_updates_cluster::state_machine::managed_state::Backup;
 use aegis_updates_model::base::format;
 use aegis_updates_model::base::format::Versioned;
+use aegis_updates_model::scopes::Scope;
 use clap::Subcommand;
 use tempfile::NamedTempFile;
 
@@ -23,7 +25,6 @@ use super::journal_export::{BackupHeader, verify_export};
 use super::{export_lines, journal, snapshot};
 use crate::confirm;
 use crate::exit::{Exit, Failure, report_write_error};
-use crate::lifts;
 use crate::output::term;
 use crate::output::term::note;
 use crate::session::Session;
@@ -124,9 +125,11 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     let cluster: Cluster = session.client.cluster().await?;
     let unconfirmed_policy = contents.as_ref().and_then(Backup::unconfirmed_policy);
     if let Some(contents) = &contents {
-        let scopes = lifts::fetch_scopes(session).await?;
-        let scopes = Vec::from_iter(scopes.iter().map(lifts::stored));
-        lifts::warn(&contents.lifted(cluster.settings.as_ref(), scopes.iter()));
+        let Scopes { scopes, .. } = session.client.scopes().await?;
+        let scopes = Vec::from_iter(scopes.into_iter().map(stored_scope));
+        for restriction in contents.lifted(cluster.settings.as_ref(), scopes.iter()) {
+            note!("warning: this removes a restriction: {restriction}");
+        }
     }
     let taken_at = backup.at.unwrap_or_default();
     let question = format!(
@@ -149,6 +152,16 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     }
     note!("to join the other hosts, create a token for each: `aegis-updates cluster join-token`");
     Ok(())
+}
+
+/// Returns a scope as the cluster stores it, with the nodes that have left the cluster.
+fn stored_scope(scope: scopes::Scope) -> Scope {
+    Scope {
+        name: scope.name,
+        nodes: &scope.nodes | &scope.removed_nodes,
+        approvers: scope.approvers,
+        rollback: scope.rollback,
+    }
 }
 
 /// Reads the state from a backup. Fails unless the journal is intact and contains a state snapshot

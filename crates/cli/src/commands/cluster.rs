@@ -12,7 +12,6 @@ use aegis_updates_api::cluster::{
     SettingsRequest, TransferLeaderRequest,
 };
 use aegis_updates_api::tokens::CreateJoinToken;
-use aegis_updates_cluster::restrictions::lifted_from_settings;
 use aegis_updates_cluster::state_machine::commands as machine;
 use aegis_updates_model::base::duration::Millis;
 use clap::{Args, Subcommand};
@@ -23,7 +22,6 @@ use super::hold::{self, HoldVerb};
 use super::{backup, removal};
 use crate::exit::{Exit, Failure};
 use crate::globals::DEFAULT_CONFIG;
-use crate::lifts;
 use crate::options::node_name;
 use crate::output::term::note;
 use crate::output::{Column, columns};
@@ -279,17 +277,12 @@ async fn set(session: &Session, settings: SetArgs) -> Result<(), Failure> {
         snapshot_every: settings.snapshot_every,
         snapshot_approvals: settings.snapshot_approvals,
     };
-    let previous: Cluster = session.client.cluster().await?;
     let api::WriteOutcome { changed } = session.client.change_settings(&body).await?;
     output::print_for_programs(session.globals.output, &api::WriteOutcome { changed });
     let cluster: Cluster = session.client.cluster().await?;
     let Some(current) = cluster.settings else {
         return Ok(());
     };
-    // Each flag names the setting that it lowers, so there is nothing to confirm.
-    if let Some(previous) = previous.settings {
-        lifts::warn(&lifted_from_settings(&previous, &current));
-    }
     if !changed {
         note!("no change: the settings already have these values");
     }

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_api::policies::{
-    ActivationPolicy, DiscoveryPolicy, Evaluate, NextRelease, PolicyResponse, SharingPolicy,
+    ActivationPolicy, DiscoveryPolicy, Evaluate, NextRelease, PolicyResponse, SetActivationPolicy,
+    SharingPolicy,
 };
 use aegis_updates_api::releases::{Activation, ActivationDecision, ActivationReason, Releases};
 use aegis_updates_cluster::journal::messages::describe_schedule;
@@ -15,7 +16,6 @@ use clap::Subcommand;
 
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
-use crate::lifts;
 use crate::output;
 use crate::output::activation::{format_activation, with_reasons};
 use crate::output::term::note;
@@ -46,9 +46,11 @@ pub enum PolicyVerb {
         /// 'daily 00:00-00:00' is always open. `never` turns automatic rolls off.
         #[arg(long, value_name = "HOURS")]
         window: String,
-        /// Also roll releases signed for this cohort. Repeatable [default: none]
+        /// Also roll releases signed for this cohort. Repeatable
+        ///
+        /// If you omit this flag, the cluster keeps its cohorts. `--cohort ''` removes them.
         #[arg(long)]
-        cohort: Vec<String>,
+        cohort: Option<Vec<String>>,
     },
     /// Set how often the trusted repository is polled
     ///
@@ -125,46 +127,47 @@ pub(crate) async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Comman
     Ok(Exit::Reached)
 }
 
-async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(), Failure> {
+async fn set(session: &Session, window: &str, cohort: Option<Vec<String>>) -> Result<(), Failure> {
     let client = &session.client;
     let window = match window {
         "never" => None,
         window => Some(window.parse().map_err(Failure::usage)?),
     };
-    let cohorts = cohort.into_iter().collect();
-    let body = ActivationPolicy { window, cohorts };
+    let body = SetActivationPolicy {
+        window: Some(window),
+        cohorts: cohort.map(|names| names.into_iter().filter(|name| !name.is_empty()).collect()),
+    };
     // Warn about a cohort that no release names, which may be a typo.
-    if !body.cohorts.is_empty() {
+    if let Some(cohorts) = body.cohorts.as_ref().filter(|it| !it.is_empty()) {
         let response: Releases = client.releases().await?;
         let releases = response.releases.into_iter();
         let published_cohorts: BTreeSet<String> =
             releases.filter_map(|release| release.cohort).collect();
-        for cohort in body.cohorts.difference(&published_cohorts) {
+        for cohort in cohorts.difference(&published_cohorts) {
             note!("warning: no release is signed for cohort {cohort:?} yet");
         }
     }
-    lifts::confirm_policy(session, &body).await?;
     client.set_activation_policy(&body).await?;
-    note!("{}", format_schedule(&body));
-    if body.window.is_some() {
-        print_outlook(session).await;
-    }
+    print_outlook(session).await;
     Ok(())
 }
 
-/// Reports what the new window will cause. The policy is already set, so a failed read only warns.
+/// Reports the policy and what it will cause. The policy is already set, so a failed read only warns.
 async fn print_outlook(session: &Session) {
-    match session.client.policies().await {
-        Ok(policy) if !policy.obstacles.is_empty() => {
-            note!("warning: {}", format_obstacles(&policy.obstacles));
+    let policy = match session.client.policies().await {
+        Ok(policy) => policy,
+        Err(error) => {
+            note!(
+                "warning: the policy is set, but reading it back failed: {error}. Run `aegis-updates policy get`"
+            );
+            return;
         }
-        Ok(policy) if policy.next_release.is_some() => {
-            note!("{}", format_next_release(&policy.next_release));
-        }
-        Ok(_) => {}
-        Err(error) => note!(
-            "warning: failed to check what will be rolled: {error}. Run `aegis-updates policy get`"
-        ),
+    };
+    note!("{}", format_schedule(&policy.activation));
+    if !policy.obstacles.is_empty() {
+        note!("warning: {}", format_obstacles(&policy.obstacles));
+    } else if policy.next_release.is_some() {
+        note!("{}", format_next_release(&policy.next_release));
     }
 }
 

@@ -9,7 +9,8 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::scopes::RollbackPreference;
-use clap::Subcommand;
+use clap::builder::{PossibleValue, PossibleValuesParser};
+use clap::{Subcommand, ValueEnum};
 
 use super::scope_changes;
 use crate::exit::{Exit, Failure};
@@ -36,11 +37,10 @@ pub enum ScopeVerb {
         /// Name of the scope
         name: ScopeName,
     },
-    /// Create or replace a scope
+    /// Create or change a scope
     ///
-    /// Replacing a scope removes the approvers and the rollback policy that you do not repeat. The
-    /// command names them, and asks in a terminal. To change only the nodes, use `scope add-node`
-    /// or `scope remove-node`.
+    /// --nodes replaces the list of nodes. If you omit --approvers or --rollback, the scope keeps
+    /// that setting.
     ///
     /// To update only its nodes, run `aegis-updates roll VERSION --scope NAME`.
     Set {
@@ -52,12 +52,15 @@ pub enum ScopeVerb {
         nodes: Vec<NodeName>,
         /// IDs of the tokens that must all approve an update of these nodes
         ///
-        /// Separate IDs with commas. Each token must have a public key.
+        /// Separate IDs with commas. Each token must have a public key. `--approvers ''` removes
+        /// all approvers.
         #[arg(long, value_delimiter = ',', value_name = "TOKEN")]
-        approvers: Vec<String>,
-        /// Rollback policy for a failed or revoked release [default: set by each plan]
-        #[arg(long, value_name = "POLICY")]
-        rollback: Option<RollbackPreference>,
+        approvers: Option<Vec<String>>,
+        /// Rollback policy for a failed or revoked release
+        ///
+        /// Without a policy, each plan decides. `--rollback ''` removes the policy.
+        #[arg(long, value_name = "POLICY", value_parser = rollback_values())]
+        rollback: Option<String>,
     },
     /// Add nodes to a scope, and keep its approvers and rollback policy
     AddNode {
@@ -125,8 +128,10 @@ pub(crate) async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Command
         } => {
             let body = PutScopeRequest {
                 nodes: nodes.into_iter().collect(),
-                approvers: approvers.into_iter().collect(),
-                rollback,
+                approvers: approvers
+                    .map(|ids| ids.into_iter().filter(|id| !id.is_empty()).collect()),
+                // Only the empty value is not a policy.
+                rollback: rollback.map(|name| RollbackPreference::from_str(&name, false).ok()),
             };
             scope_changes::set(session, &name, body).await?;
         }
@@ -139,6 +144,13 @@ pub(crate) async fn run(session: &Session, Verbs::Scope(verb): Verbs) -> Command
         ScopeVerb::Remove { name } => scope_changes::remove(session, &name).await?,
     }
     Ok(Exit::Reached)
+}
+
+/// Accepts a rollback policy, or the empty value that removes it.
+fn rollback_values() -> PossibleValuesParser {
+    let policies = RollbackPreference::value_variants().iter();
+    let values = policies.filter_map(ValueEnum::to_possible_value);
+    PossibleValuesParser::new(values.chain([PossibleValue::new("").hide(true)]))
 }
 
 /// Prints when hosts were unreachable during the scope's newest update.

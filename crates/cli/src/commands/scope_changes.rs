@@ -4,12 +4,9 @@ use std::collections::BTreeSet;
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::scopes::{EditScopeRequest, PutScopeRequest, ScopeResponse};
-use aegis_updates_cluster::restrictions::lifted_from_scope;
 use aegis_updates_model::base::ids::{NodeName, ScopeName};
-use aegis_updates_model::scopes::Scope;
 
 use crate::exit::Failure;
-use crate::lifts;
 use crate::output::term::note;
 use crate::session::Session;
 
@@ -18,26 +15,16 @@ pub(super) async fn set(
     name: &ScopeName,
     body: PutScopeRequest,
 ) -> Result<(), Failure> {
-    let scopes = lifts::fetch_scopes(session).await?;
-    if let Some(current) = scopes.iter().find(|scope| scope.name == *name) {
-        let replacement = Scope {
-            name: name.clone(),
-            nodes: &body.nodes | &current.removed_nodes,
-            approvers: body.approvers.clone(),
-            rollback: body.rollback,
-        };
-        let lifted = lifted_from_scope(&lifts::stored(current), Some(&replacement));
-        let hint = "`scope set` replaces the whole scope; repeat the nodes, --approvers and \
-                    --rollback that it should keep";
-        lifts::confirm(session, &lifted, Some(hint))?;
-    }
     session.client.put_scope(name, &body).await?;
+    let ScopeResponse { scope, .. } = session.client.scope(name).await?;
+    let nodes = Vec::from_iter(scope.nodes.iter().map(NodeName::as_str));
+    note!("scope {name} has {}", nodes.join(", "));
     note!("to update only these nodes, run `aegis-updates roll VERSION --scope {name}`");
-    if !body.approvers.is_empty() {
-        let names = Vec::from_iter(body.approvers).join(" and ");
+    if !scope.approvers.is_empty() {
+        let names = Vec::from_iter(scope.approvers).join(" and ");
         note!("updates of these nodes require approval from {names}; other approvals do not count");
     }
-    if let Some(rollback) = body.rollback {
+    if let Some(rollback) = scope.rollback {
         note!("{}", rollback.description());
     }
     Ok(())
@@ -60,16 +47,6 @@ pub(super) async fn remove_nodes(
     name: &ScopeName,
     nodes: BTreeSet<NodeName>,
 ) -> Result<(), Failure> {
-    let ScopeResponse { scope, .. } = session.client.scope(name).await?;
-    let current = lifts::stored(&scope);
-    let edited = Scope {
-        nodes: &current.nodes - &nodes,
-        ..current.clone()
-    };
-    // The cluster refuses to empty a scope.
-    if !edited.nodes.is_empty() {
-        lifts::confirm(session, &lifted_from_scope(&current, Some(&edited)), None)?;
-    }
     let body = EditScopeRequest {
         add: BTreeSet::new(),
         remove: nodes,
@@ -78,14 +55,8 @@ pub(super) async fn remove_nodes(
 }
 
 pub(super) async fn remove(session: &Session, name: &ScopeName) -> Result<(), Failure> {
-    // If the scope is missing, the request may be a retry with an idempotency key.
-    let scopes = lifts::fetch_scopes(session).await?;
-    if let Some(current) = scopes.iter().find(|scope| scope.name == *name) {
-        let lifted = lifted_from_scope(&lifts::stored(current), None);
-        lifts::warn(&lifted);
-    }
     session.client.remove_scope(name).await?;
-    note!("removed scope {name}; its nodes are unchanged");
+    note!("removed scope {name}; its approvers and rollback policy no longer apply to its nodes");
     Ok(())
 }
 

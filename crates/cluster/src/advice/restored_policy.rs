@@ -18,11 +18,8 @@ pub(super) fn wait(state: &State) -> Option<Wait> {
     Some(wait)
 }
 
-/// Returns the command that repeats the repository's policy, or `None` if it has no window.
+/// Returns the command that repeats the repository's window, or `None` if it has none.
 pub fn confirm_command(repository: &Repository) -> Option<String> {
     let window = repository.window.as_ref()?;
-    let command = format!("aegis-updates policy set --window '{window}'");
-    Some(repository.cohorts.iter().fold(command, |command, cohort| {
-        format!("{command} --cohort='{}'", cohort.replace('\'', r"'\''"))
-    }))
+    Some(format!("aegis-updates policy set --window '{window}'"))
 }

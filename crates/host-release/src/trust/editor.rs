@@ -115,8 +115,8 @@ impl LocalRepository {
         newest(names).into_iter().map(read).collect()
     }
 
-    /// Returns the manifest with which this product, version and platform are already signed.
-    pub async fn previous_manifest(&self, manifest: &Manifest) -> anyhow::Result<Option<Manifest>> {
+    /// Returns the manifest with which this product, version and platform are signed.
+    pub async fn signed_manifest(&self, manifest: &Manifest) -> anyhow::Result<Option<Manifest>> {
         let (repository, _) = self.load().await?;
         let name = target_name(manifest);
         let mut existing = ExistingRelease::all(&repository).into_iter();
@@ -124,6 +124,9 @@ impl LocalRepository {
     }
 
     /// Copies `file` into the repository and signs it as the release that `manifest` describes.
+    ///
+    /// A release that is signed again keeps the restrictions that `manifest` omits. An empty
+    /// `cohort` or `not_before` removes that restriction.
     pub async fn add(
         &self,
         file: &Path,
@@ -153,10 +156,12 @@ impl LocalRepository {
             bail!("this binary is already signed as {version}");
         }
         // If the release is signed again, merge in its earlier manifest.
-        let manifest = &match previous {
+        let mut manifest = match previous {
             Some(previous) => manifest.clone().merge_previous(&previous.manifest),
             None => manifest.clone(),
         };
+        manifest.cohort.take_if(|cohort| cohort.is_empty());
+        manifest.not_before.take_if(|time| time.is_empty());
         if manifest
             .certificates
             .iter()

@@ -16,6 +16,7 @@ pub mod format;
 pub mod ids;
 pub mod limits;
 pub mod msgpack;
+pub mod nullable;
 pub mod quorum_math;
 pub mod shared;
 pub mod version;

@@ -93,8 +93,8 @@ pub enum InvalidManifest {
 }
 
 impl Manifest {
-    /// Merges in the previous manifest when a release is signed again, so that warnings such as
-    /// `irreversible` or `revoked` are not lost by omission.
+    /// Merges in the previous manifest when a release is signed again, so that restrictions such as
+    /// `irreversible` or `cohort` are not lost by omission.
     pub fn merge_previous(self, previous: &Self) -> Self {
         let mut critical = self.critical;
         // `program` is not inherited, so its critical marker is not either.
@@ -119,6 +119,8 @@ impl Manifest {
             superseded_by: self
                 .superseded_by
                 .or_else(|| previous.superseded_by.clone()),
+            cohort: self.cohort.or_else(|| previous.cohort.clone()),
+            not_before: self.not_before.or_else(|| previous.not_before.clone()),
             certificates,
             critical,
             ..self

@@ -25,6 +25,7 @@ use semver::Version;
 use serde_json::Value;
 
 use super::signing::Signing;
+use crate::output::term::note;
 
 /// The first bytes of an ELF executable.
 const ELF_MAGIC: [u8; 4] = *b"\x7fELF";
@@ -85,13 +86,13 @@ pub struct AddArgs {
     hard_fork: bool,
     /// Limit automatic rolls to clusters in this cohort
     ///
-    /// Add the release again without this flag to open it to all clusters. A manual roll ignores
+    /// To open the release to all clusters, add it again with `--cohort ''`. A manual roll ignores
     /// the cohort.
     #[arg(long)]
     cohort: Option<String>,
     /// Earliest time for automatic rolls, such as 2026-12-24T02:00 (UTC)
     ///
-    /// A manual roll ignores this time.
+    /// To remove the time, add the release again with `--not-before ''`. A manual roll ignores it.
     #[arg(long, value_name = "TIME", value_parser = parse_absolute_time)]
     not_before: Option<String>,
     /// Certificate from `release certify` or `release attest`. Repeatable
@@ -103,10 +104,12 @@ pub struct AddArgs {
     signing: Signing,
 }
 
-/// Parses an absolute time and returns it in the format that release manifests use.
+/// Parses an absolute time and returns it in the format that release manifests use. Also accepts
+/// the empty value that removes a time.
 fn parse_absolute_time(text: &str) -> anyhow::Result<String> {
     match text.parse() {
         Ok(moment @ Moment::At(_)) => Ok(moment.to_string()),
+        _ if text.is_empty() => Ok(String::new()),
         _ => bail!("expected a time in UTC, such as 2026-12-24T02:00"),
     }
 }
@@ -176,13 +179,10 @@ pub(crate) async fn add(args: AddArgs) -> anyhow::Result<String> {
     };
     let Signing { key, lasts } = args.signing;
     let repository = LocalRepository::new(args.directory);
-    let previous = repository.previous_manifest(&manifest).await?;
     let added = repository.add(&args.file, &manifest, &key, lasts.as_duration());
     added.await?;
-    for limit in previous.iter().flat_map(|it| dropped_limits(it, &manifest)) {
-        crate::output::term::note!(
-            "warning: this removed a restriction of the release; to keep it, repeat the command with {limit}"
-        );
+    if let Some(signed) = repository.signed_manifest(&manifest).await? {
+        note_limits(&signed);
     }
     let Manifest {
         product, version, ..
@@ -195,16 +195,18 @@ pub(crate) async fn add(args: AddArgs) -> anyhow::Result<String> {
     ))
 }
 
-/// Returns the options that `previous` was signed with, and that signing again does not inherit.
-fn dropped_limits(previous: &Manifest, manifest: &Manifest) -> Vec<String> {
-    let limits = [
-        ("--cohort", &previous.cohort, &manifest.cohort),
-        ("--not-before", &previous.not_before, &manifest.not_before),
-    ];
-    let dropped = limits.into_iter().filter(|(_, _, new)| new.is_none());
-    dropped
-        .filter_map(|(option, old, _)| Some(format!("{option} {}", old.as_ref()?)))
-        .collect()
+/// Reports the limits on automatic rolls, which may stem from an earlier `release add`.
+fn note_limits(signed: &Manifest) {
+    if let Some(cohort) = &signed.cohort {
+        note!(
+            "only cohort {cohort} rolls this release automatically; to open it to all clusters, repeat the command with `--cohort ''`"
+        );
+    }
+    if let Some(time) = &signed.not_before {
+        note!(
+            "no cluster rolls this release automatically before {time}; to remove that limit, repeat the command with `--not-before ''`"
+        );
+    }
 }
 
 /// Reads a build certificate: a DSSE (Dead Simple Signing Envelope) document, either bare or inside
@@ -219,7 +221,7 @@ fn certificate(path: &Path) -> anyhow::Result<Certificate> {
     let path = path.display();
     let certificate = read().with_context(|| format!("failed to read certificate {path}"))?;
     if let Some(why) = certificate.unsupported_reason() {
-        crate::output::term::note!("warning: hosts will ignore {path}: {why}");
+        note!("warning: hosts will ignore {path}: {why}");
     }
     Ok(certificate)
 }

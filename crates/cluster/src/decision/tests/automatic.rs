@@ -88,7 +88,7 @@ fn automatic_roll_starts_once_inside_window() {
 }
 
 #[test]
-fn unconfirmed_policy_blocks_the_roll_and_advises_the_whole_policy() {
+fn unconfirmed_policy_blocks_the_roll_and_advises_the_window() {
     let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
     let repository = fixture.state.repositories.get_mut(&()).unwrap();
     repository.cohorts.insert("early".to_owned());
@@ -100,7 +100,7 @@ fn unconfirmed_policy_blocks_the_roll_and_advises_the_whole_policy() {
     let wait = waits.iter().find(|it| it.code == "policy_unconfirmed");
     assert_eq!(
         wait.unwrap().help.last().unwrap().command,
-        "aegis-updates policy set --window 'daily 00:00-00:00' --cohort='early'"
+        "aegis-updates policy set --window 'daily 00:00-00:00'"
     );
 }
 

@@ -196,14 +196,12 @@ fn scope_requires_its_own_approvers() {
         .apply_as_operator(Command::ChangeSettings(settings))
         .unwrap();
     let scope = |approver: &str, nodes: &[u64]| {
-        Command::PutScope(PutScope {
-            scope: Scope {
-                name: "payments".parse().unwrap(),
-                nodes: nodes.iter().map(|number| name(*number)).collect(),
-                approvers: [approver.to_owned()].into(),
-                rollback: None,
-            },
-        })
+        Command::PutScope(PutScope::whole(Scope {
+            name: "payments".parse().unwrap(),
+            nodes: nodes.iter().map(|number| name(*number)).collect(),
+            approvers: [approver.to_owned()].into(),
+            rollback: None,
+        }))
     };
     let unknown = cluster.apply_as_operator(scope("nobody", &[1]));
     assert!(matches!(unknown, Err(Refusal::NoApproverToken { .. })));

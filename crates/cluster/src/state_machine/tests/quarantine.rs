@@ -259,8 +259,8 @@ fn repository_change_needs_idle_cluster_and_keeps_window() {
     revoke(&mut cluster, 1).unwrap();
     let window: Option<Window> = "sun 02:00-04:00".parse().ok();
     let schedule = ScheduleRolls {
-        window: window.clone(),
-        cohorts: BTreeSet::new(),
+        window: Some(window.clone()),
+        cohorts: None,
     };
     cluster
         .apply_as_operator(Command::ScheduleRolls(schedule))

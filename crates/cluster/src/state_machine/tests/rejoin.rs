@@ -174,13 +174,13 @@ fn replacement_and_returning_node_need_the_scope_approver() {
 #[test]
 fn edited_scope_keeps_its_removed_node() {
     let mut cluster = updated_canary();
-    let put = |number| PutScope {
-        scope: Scope {
+    let put = |number| {
+        PutScope::whole(Scope {
             name: name(9),
             nodes: [name(number)].into(),
             approvers: [].into(),
             rollback: None,
-        },
+        })
     };
     cluster.apply_as_operator(put(2).into()).unwrap();
     remove_node(&mut cluster, 2);

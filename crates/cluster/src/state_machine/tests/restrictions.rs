@@ -22,7 +22,7 @@ use crate::state_machine::commands::{
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{PLAN, TestCluster, name, release, spec};
-use crate::state_machine::{attempts, managed_state, persistence};
+use crate::state_machine::{attempts, managed_state, persistence, table};
 
 const ALWAYS: &str = "daily 00:00-00:00";
 
@@ -70,7 +70,7 @@ fn new_cluster() -> TestCluster {
 
 fn with_scope() -> TestCluster {
     let mut cluster = new_cluster();
-    assert_eq!(lifted_by(&mut cluster, PutScope { scope: payments() }), []);
+    assert_eq!(lifted_by(&mut cluster, PutScope::whole(payments())), []);
     cluster
 }
 
@@ -100,7 +100,7 @@ fn unrestricted() -> PutScope {
         rollback: None,
         ..payments()
     };
-    PutScope { scope }
+    PutScope::whole(scope)
 }
 
 fn approvals(count: usize) -> ChangeSettings {
@@ -112,8 +112,8 @@ fn approvals(count: usize) -> ChangeSettings {
 
 fn schedule(window: Option<&str>, cohorts: &[&str]) -> ScheduleRolls {
     ScheduleRolls {
-        window: window.map(|it| it.parse().unwrap()),
-        cohorts: cohorts.iter().map(ToString::to_string).collect(),
+        window: Some(window.map(|it| it.parse().unwrap())),
+        cohorts: Some(cohorts.iter().map(ToString::to_string).collect()),
     }
 }
 
@@ -168,6 +168,48 @@ fn replacing_or_deleting_a_scope_names_its_restrictions() {
 }
 
 #[test]
+fn omitted_restrictions_of_a_scope_keep_their_values() {
+    let keeping = |keeps_approvers, keeps_rollback| PutScope {
+        keeps_approvers,
+        keeps_rollback,
+        ..unrestricted()
+    };
+    let [approver, rollback] = restrictions_of(&[1, 2]);
+    assert_eq!(
+        lifted_by(&mut with_scope(), keeping(true, false)),
+        [rollback]
+    );
+    assert_eq!(
+        lifted_by(&mut with_scope(), keeping(false, true)),
+        [approver]
+    );
+    let mut cluster = with_scope();
+    // An approver whose token is gone still binds the scope.
+    cluster.state.tokens.remove(&"dba".to_owned());
+    assert_eq!(lifted_by(&mut cluster, keeping(true, true)), []);
+    let expected = Scope {
+        nodes: nodes(&[1, 2, 3]),
+        ..payments()
+    };
+    assert_eq!(cluster.state.scopes[&expected.name], expected);
+    let repeated = cluster.apply_as_operator(keeping(true, true).into());
+    assert_eq!(repeated, Ok(Reply::Unchanged));
+}
+
+#[test]
+fn log_entry_tells_an_omitted_window_from_a_removed_one() {
+    for window in [None, Some(None), Some(ALWAYS.parse().ok())] {
+        let command = ScheduleRolls {
+            window,
+            cohorts: None,
+        };
+        let bytes = table::encode(&command).unwrap();
+        let decoded: ScheduleRolls = table::decode("entry", &bytes).unwrap();
+        assert_eq!(decoded, command);
+    }
+}
+
+#[test]
 fn editing_a_scope_lifts_restrictions_only_for_the_removed_nodes() {
     let mut cluster = with_scope();
     assert_eq!(lifted_by(&mut cluster, edit(&[3], &[])), []);
@@ -189,7 +231,7 @@ fn editing_a_scope_lifts_restrictions_only_for_the_removed_nodes() {
 }
 
 #[test]
-fn replacing_the_policy_names_the_window_and_omitted_cohorts() {
+fn replacing_the_policy_names_the_window_and_removed_cohorts() {
     let mut cluster = with_offer();
     assert_eq!(
         lifted_by(&mut cluster, schedule(Some(ALWAYS), &["a", "b"])),
@@ -253,6 +295,11 @@ fn older_backup_holds_automatic_rolls_until_the_policy_is_repeated() {
     assert_eq!(blockers(&cluster), ["policy_unconfirmed"]);
     let manual = Command::CreatePlan(spec(Strategy::default()));
     assert!(cluster.fork().apply_as_operator(manual).is_ok());
+    let only_cohorts = ScheduleRolls {
+        window: None,
+        cohorts: Some(["early".to_owned()].into()),
+    };
+    assert_eq!(lifted_by(&mut cluster.fork(), only_cohorts), []);
     assert_eq!(
         lifted_by(&mut cluster, schedule(Some(ALWAYS), &[])),
         [Restriction::RestoredPolicyWait]

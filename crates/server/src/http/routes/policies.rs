@@ -3,7 +3,8 @@
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::policies::{
-    ActivationPolicy, DiscoveryPolicy, Evaluate, NextRelease, PolicyResponse, SharingPolicy,
+    ActivationPolicy, DiscoveryPolicy, Evaluate, NextRelease, PolicyResponse, SetActivationPolicy,
+    SharingPolicy,
 };
 use aegis_updates_api::releases::{Activation, ActivationReason};
 use aegis_updates_cluster::advice::automatic_rolls;
@@ -80,8 +81,8 @@ async fn next_release(call: &Call, state: &State) -> Option<NextRelease> {
     Some(NextRelease::new(release.version.to_string(), activation))
 }
 
-async fn set(call: Call, body: ActivationPolicy) -> Result<WriteOutcome, Problem> {
-    let ActivationPolicy { window, cohorts } = body;
+async fn set(call: Call, body: SetActivationPolicy) -> Result<WriteOutcome, Problem> {
+    let SetActivationPolicy { window, cohorts } = body;
     Ok(call.submit(ScheduleRolls { window, cohorts }).await?.into())
 }
 

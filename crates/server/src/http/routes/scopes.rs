@@ -29,7 +29,7 @@ use crate::http::route::routes;
 routes! {
     GET "/scopes" Viewer "List scopes with their nodes, versions and approvers" list, query(READ);
     GET "/scopes/{scope}" Viewer "Get a scope" show;
-    PUT "/scopes/{scope}" Admin "Create or replace a scope" put;
+    PUT "/scopes/{scope}" Admin "Create or change a scope" put;
     POST "/scopes/{scope}/nodes" Admin "Add nodes to a scope or remove them" edit;
     DELETE "/scopes/{scope}" Admin "Remove a scope" remove;
     GET "/scopes/{scope}/partitions" Viewer "List the hosts that were unreachable during the scope's latest update" partitions;
@@ -143,13 +143,17 @@ async fn put(call: Call, body: PutScopeRequest) -> Result<WriteOutcome, Problem>
         approvers,
         rollback,
     } = body;
-    let scope = scopes::Scope {
-        name: node_name(call.param("scope"))?,
-        nodes,
-        approvers,
-        rollback,
+    let command = commands::PutScope {
+        keeps_approvers: approvers.is_none(),
+        keeps_rollback: rollback.is_none(),
+        scope: scopes::Scope {
+            name: node_name(call.param("scope"))?,
+            nodes,
+            approvers: approvers.unwrap_or_default(),
+            rollback: rollback.flatten(),
+        },
     };
-    Ok(call.submit(commands::PutScope { scope }).await?.into())
+    Ok(call.submit(command).await?.into())
 }
 
 async fn edit(call: Call, body: EditScopeRequest) -> Result<WriteOutcome, Problem> {

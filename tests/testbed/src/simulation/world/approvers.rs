@@ -151,7 +151,7 @@ impl World {
                 rollback: [None, Some(Automatic), Some(Manual)]
                     [self.actor_random.between(0, 2) as usize],
             };
-            self.submit("put a scope", PutScope { scope }.into());
+            self.submit("put a scope", PutScope::whole(scope).into());
         }
     }
 

@@ -1,5 +1,6 @@
-//! Creates or replaces a scope: a named group of nodes, with its approvers and rollback preference.
+//! Creates or changes a scope: a named group of nodes, with its approvers and rollback preference.
 
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::scopes::Scope;
 use serde::{Deserialize, Serialize};
 
@@ -10,11 +11,29 @@ use crate::state_machine::commands::{Apply, Class, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 
-/// Replaces any scope with the same name. The new scope also applies to plans that are already
-/// pending.
+/// Replaces any scope with the same name, except for the restrictions that the caller omitted. The
+/// new scope also applies to plans that are already pending.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PutScope {
     pub scope: Scope,
+    /// Whether the stored approvers take the place of those in `scope`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_approvers: bool,
+    /// Whether the stored rollback preference takes the place of the one in `scope`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keeps_rollback: bool,
+}
+
+#[cfg(any(test, feature = "testing"))]
+impl PutScope {
+    /// Returns the command that sets every field of `scope`.
+    pub const fn whole(scope: Scope) -> Self {
+        Self {
+            scope,
+            keeps_approvers: false,
+            keeps_rollback: false,
+        }
+    }
 }
 
 impl Apply for PutScope {
@@ -31,7 +50,7 @@ impl Apply for PutScope {
             name,
             nodes,
             approvers,
-            rollback,
+            ..
         } = &self.scope;
         if nodes.is_empty() {
             return Err(Refusal::EmptyNodes);
@@ -49,28 +68,30 @@ impl Apply for PutScope {
             return Err(Refusal::NoApproverToken { id: id.clone() });
         }
         let mut scope = self.scope.clone();
-        // A removed node cannot be listed, and must need its approvers if it joins again.
-        if let Some(stored) = state.scopes.get(name) {
-            scope.nodes.extend(
-                stored
-                    .nodes
-                    .iter()
-                    .filter(|it| !state.nodes.contains_key(*it))
-                    .cloned(),
-            );
+        let stored = state.scopes.get(name);
+        if let Some(stored) = stored {
+            // A removed node cannot be listed, and must need its approvers if it joins again.
+            let is_removed = |node: &&NodeName| !state.nodes.contains_key(*node);
+            let removed_nodes = stored.nodes.iter().filter(is_removed);
+            scope.nodes.extend(removed_nodes.cloned());
+            if self.keeps_approvers {
+                scope.approvers.clone_from(&stored.approvers);
+            }
+            if self.keeps_rollback {
+                scope.rollback = stored.rollback;
+            }
         }
-        if state.scopes.get(name) == Some(&scope) {
+        if stored == Some(&scope) {
             return Ok(Reply::Unchanged);
         }
-        let stored = state.scopes.get(name);
         let lifted = stored.map(|stored| lifted_from_scope(stored, Some(&scope)));
-        state.scopes.insert(scope);
         context.facts.push(Fact::ScopeKept {
             scope: name.clone(),
             nodes: nodes.clone(),
-            approvers: approvers.clone(),
-            rollback: *rollback,
+            approvers: scope.approvers.clone(),
+            rollback: scope.rollback,
         });
+        state.scopes.insert(scope);
         context.record_lifted(lifted.unwrap_or_default());
         Ok(Reply::Done)
     }
