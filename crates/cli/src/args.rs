@@ -85,7 +85,7 @@ pub enum Verb {
         name: Option<String>,
         /// Also check the host, start the daemons, form a cluster and enable updates
         ///
-        /// Shows the steps and asks once. The cluster accepts only uploaded releases. In a terminal,
+        /// Shows the steps and asks once. In a terminal,
         /// prints a join token for each other host that the database's peers run on. Nodes that share
         /// a binary each move to their own copy in their first roll. Safe to repeat. With --port, adds
         /// only that node.

@@ -95,7 +95,7 @@ END"#,
             r#"printf '[node]\nname = "other"\ndata_dir = "%s"\ncontrol_socket = "%s"\n' $PWD/other $AEGIS_UPDATES_CONTROL_SOCKET > other.toml
             printf '[listen]\napi = "127.0.0.1:0"\nprobes = "127.0.0.2:0"\nagent_check = "127.0.0.3:0"\nmembers = "127.0.0.4:%s"\n' ${API##*:} >> other.toml
             printf '[database]\naddress = "%s"\ninstall_path = "%s"\n' $WEB $PWD/other-db >> other.toml; mint 1.0.0 other-db
-            says 'any https:// URL' au cluster init --config other.toml
+            printf '[cluster]\nurl_allow = ["https://"]\n' >> other.toml; says 'any https:// URL' au cluster init --config other.toml
             says 'another daemon is listening on.*node.control_socket' timeout 10 $UPDATER serve --config other.toml
             timeout 10 $UPDATER serve --config other.toml || [ $? = 78 ]; says ' n3 ' au status"#,
         ),

@@ -149,10 +149,13 @@ impl Origins {
             .chain(&new_entry)
             .map(ToString::to_string);
         let entries: Vec<_> = entries.collect();
-        format!(
-            "aegis-updates cluster set --url-allow {}",
-            entries.join(",")
-        )
+        let mut list = entries.join(",");
+        // A redirect's target comes from a remote server, and a URL may contain shell syntax.
+        let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-:,%".contains(it);
+        if !list.chars().all(is_plain) {
+            list = format!("'{}'", list.replace('\'', r"'\''"));
+        }
+        format!("aegis-updates cluster set --url-allow {list}")
     }
 }
 
@@ -223,7 +226,7 @@ fn rejection(url: &str, reason: &str) -> NotAllowed {
     }
 }
 
-/// Returns a warning if the allowlist admits every HTTPS server, as the default does.
+/// Returns a warning if the allowlist admits every HTTPS server.
 pub fn unrestricted_warning(url_allow: &[String]) -> Option<&'static str> {
     url_allow
         .iter()
@@ -306,6 +309,19 @@ mod tests {
             rejection("file:///srv/releases/a")
                 .ends_with("https://github.com/,file:///srv/releases/`")
         );
+    }
+
+    #[test]
+    fn suggested_command_is_quoted_for_a_shell() {
+        let list = Origins::parse(["upload://"]).unwrap();
+        for (url, quoted) in [
+            ("https://[::1]/a", "'upload://,https://[::1]/'"),
+            ("file:///R&D/a", "'upload://,file:///R&D/'"),
+            ("file:///it's/a", r"'upload://,file:///it'\''s/'"),
+        ] {
+            let reason = list.check(url).unwrap_err().reason;
+            assert!(reason.ends_with(&format!(" {quoted}`")), "{reason}");
+        }
     }
 
     #[test]

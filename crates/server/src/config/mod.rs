@@ -199,7 +199,7 @@ impl Default for Cluster {
         Self {
             name: "aegis".to_owned(),
             quorum_loss_grace: QUORUM_LOSS_GRACE,
-            url_allow: vec!["https://".to_owned(), "upload://".to_owned()],
+            url_allow: vec!["upload://".to_owned()],
             release_source: None,
             max_voters: VOTERS_MAX,
         }

@@ -29,6 +29,16 @@ fn http_inventory_alone_names_the_table_for_aegis() {
 }
 
 #[test]
+fn only_uploads_are_allowed_unless_the_file_lists_sources() {
+    let sources = |text: &str| read(text, &[]).unwrap().cluster.url_allow;
+    assert_eq!(sources(EXAMPLE), ["upload://"]);
+    assert_eq!(
+        sources(&EXAMPLE.replace("#url_allow", "url_allow")),
+        ["upload://", "https://releases.example.com/"]
+    );
+}
+
+#[test]
 fn example_is_valid() {
     assert_eq!(problem_keys(EXAMPLE, &[]), Vec::<&str>::new());
 }

@@ -90,9 +90,7 @@ pub(crate) async fn form(
 }
 
 fn create_cluster(daemon: &Daemon) -> Result<(), Exit> {
-    let mut config = daemon.config.clone();
-    config.cluster.url_allow = vec!["upload://".to_owned()];
-    let formed = bootstrap::init(&config, None).map_err(report_bootstrap_error)?;
+    let formed = bootstrap::init(&daemon.config, None).map_err(report_bootstrap_error)?;
     save_token(Path::new(ADMIN_TOKEN_PATH), formed.token.reveal())?;
     note!("Created cluster {}.", formed.identity.cluster);
     Ok(())

@@ -66,9 +66,11 @@ pub(crate) fn plan(adoption: &Adoption, described: &[&GeneratedConfig], role: Ro
     }
     text += "- start a daemon for each node, now and at every boot\n";
     text + match role {
-        Role::OnlyHost => "- form a cluster that accepts only uploaded releases, and arm its nodes",
+        Role::OnlyHost => {
+            "- form a cluster, by default only for uploaded releases, and arm its nodes"
+        }
         Role::FirstHost => {
-            "- form a cluster that accepts only uploaded releases, and arm it when a second host joins"
+            "- form a cluster, by default only for uploaded releases, and arm it when a second host joins"
         }
         Role::Joiner => "- join the cluster, and arm the nodes of this host and of the first one",
         Role::Member => "- add the nodes to this host's cluster, and arm them",

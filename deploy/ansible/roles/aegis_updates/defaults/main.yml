@@ -13,7 +13,7 @@ aegis_updates_credentials_dir: "{{ inventory_dir }}/credentials"
 aegis_updates_tls: false
 
 # URL prefixes that releases may come from. Include upload:// to allow `roll --file`.
-# An empty list leaves the cluster's setting unchanged.
+# An empty list leaves the cluster's setting unchanged. A new cluster accepts only uploads.
 aegis_updates_url_allow: []
 
 # The login with which the daemon checks the data, if Aegis has users. Keep the password in Ansible Vault.

@@ -7,7 +7,7 @@
   delay: 2
   changed_when: _aegis_arm.rc == 0 and (_aegis_arm.stdout | from_json).changed
 
-- name: Restrict the release sources
+- name: Set the release sources
   ansible.builtin.command: "{{ _aegis_cli }} cluster set --url-allow {{ aegis_updates_url_allow | join(',') | quote }}"
   register: _aegis_set
   changed_when: _aegis_set.rc == 0 and (_aegis_set.stdout | from_json).changed
