@@ -19,6 +19,8 @@ use aegis_updates_testbed::support::programs::assert_contains;
 use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 
+use crate::client_rejections::ApiRequest;
+
 /// The exit code and output of a CLI run.
 pub struct CliOutput {
     pub status: i32,
@@ -396,6 +398,22 @@ async fn journal_verify_detects_modified_export() {
         assert_eq!(result.status, 3, "{name}: {}", result.stderr);
         assert!(result.stderr.contains("was modified"), "{}", result.stderr);
     }
+
+    // An export that ends early is truncated, whether the CLI or the HTTP API wrote it.
+    let streamed = ApiRequest::get("/journal/export").send(&rig.api).await;
+    for whole in [export.stdout.clone(), streamed.text()] {
+        assert_eq!(verify("whole", &whole).await.status, 0);
+        for count in [1, whole.lines().count() - 1] {
+            let start = String::from_iter(whole.split_inclusive('\n').take(count));
+            let result = verify("start", &start).await;
+            assert_eq!(result.status, 3, "{count}: {}", result.stderr);
+            assert_contains(&result.stderr, &["is truncated"]);
+        }
+    }
+    // Earlier releases did not record the end.
+    let older = verify("older", &export.stdout.replace("export_end", "other")).await;
+    assert_eq!(older.status, 0, "{}", older.stderr);
+    assert_contains(&older.stderr, &["does not record its end"]);
     rig.shutdown().await;
 }
 

@@ -158,10 +158,22 @@ impl Record {
         JournalCursor(self.index, self.ordinal)
     }
 
-    /// Encodes the record as one line of a journal export.
-    pub fn export_line(&self) -> String {
+    /// Encodes the record as one line of a journal export. The first line has an `export_end`: the
+    /// chain hash of the record that was the newest when the export began.
+    pub fn export_line(&self, export_end: Option<Digest>) -> String {
+        #[derive(Serialize)]
+        struct Line<'a> {
+            #[serde(flatten)]
+            record: &'a Record,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            export_end: Option<Digest>,
+        }
+        let line = Line {
+            record: self,
+            export_end,
+        };
         // A record has only string keys, so encoding it cannot fail.
-        serde_json::to_string(&Versioned::new(self)).unwrap_or_default()
+        serde_json::to_string(&Versioned::new(line)).unwrap_or_default()
     }
 
     /// Computes the chain hash that this record must have if it follows `previous`. This also works

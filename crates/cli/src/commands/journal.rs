@@ -19,7 +19,7 @@ use aegis_updates_model::base::ids::{NodeName, PlanId};
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, sleep};
 
-use super::journal_export::{ExportedSnapshot, verify_export};
+use super::journal_export::{End, ExportedSnapshot, verify_export};
 use crate::exit::{Exit, Failure, report_write_error};
 use crate::globals::Format;
 use crate::journal_pages::{Params, newest, page};
@@ -54,8 +54,7 @@ pub enum JournalVerb {
     Export,
     /// Check that no journal record was modified or removed
     ///
-    /// Exits with status 3 if the check fails. Records that are missing from the end of an export
-    /// are not detected.
+    /// Exits with status 3 if the check fails, or if an export is truncated.
     Verify {
         /// Export to verify [default: the connected member's journal]
         file: Option<PathBuf>,
@@ -264,12 +263,15 @@ async fn export(session: &Session) -> CommandResult {
 /// Writes every record to stdout as JSON lines, oldest first, and returns their number. The inner
 /// error is a failed write.
 pub(crate) async fn write_records(session: &Session) -> Result<io::Result<usize>, Failure> {
+    let params = vec![("order", "newest".to_owned()), ("limit", "1".to_owned())];
+    let newest_page = page(session, params, None).await?;
+    let mut export_end = newest_page.records.first().map(|record| record.chain);
     let (mut after, mut count) = (None, 0);
     loop {
         let params = vec![("limit", PAGE_SIZE.to_string())];
         let journal = page(session, params, after).await?;
         for record in &journal.records {
-            if let Err(error) = term::written(&record.export_line()) {
+            if let Err(error) = term::written(&record.export_line(export_end.take())) {
                 return Ok(Err(error));
             }
         }
@@ -306,6 +308,14 @@ fn verify(path: &Path) -> CommandResult {
             return Ok(Exit::Refused);
         }
     };
+    if matches!(export.end, End::Missing(_)) {
+        note!(
+            "{} is truncated: the records after {} are missing. Export the journal again",
+            path.display(),
+            export.last
+        );
+        return Ok(Exit::Refused);
+    }
     for ExportedSnapshot {
         snapshot,
         chain,
@@ -325,10 +335,9 @@ fn verify(path: &Path) -> CommandResult {
         "verified {} records from {} to {}: none modified or missing in between\nchain: {}",
         export.count, export.first, export.last, export.chain
     ));
-    note!(
-        "records missing from the end are not detected; run `aegis-updates journal verify` to \
-         compare with the chain of a member's newest record"
-    );
+    if export.end == End::Unknown {
+        note!("this export does not record its end, so records may be missing after the last one");
+    }
     if export.approvals > 0 {
         term::data(&format!(
             "verified {} approvals, each signed by the key that it names",

@@ -3,8 +3,8 @@
 //!
 //! Each record's chain hash covers the previous record's, so a modified or missing record breaks
 //! the chain. The signatures on plan approvals and state snapshots (digests of the cluster state,
-//! signed by a majority of the members) are verified too. Records that are missing from the end
-//! cannot be detected.
+//! signed by a majority of the members) are verified too. The first record names the chain hash
+//! that the export must reach, which reveals an interrupted export or copy.
 
 use std::fs::File;
 use std::path::Path;
@@ -40,6 +40,27 @@ pub(crate) struct VerifiedExport {
     pub snapshots: Vec<ExportedSnapshot>,
     /// The newest of the chain hashes passed to `verify_export` that occurs in the export.
     pub matched_chain: Option<Digest>,
+    pub end: End,
+}
+
+/// Whether an export reaches the chain hash that its first line names.
+#[derive(PartialEq)]
+pub(crate) enum End {
+    Reached,
+    Missing(Digest),
+    /// The first line names no hash.
+    Unknown,
+}
+
+/// A line of an export. Only the first has an `end`.
+struct Line {
+    record: Record,
+    end: Option<Digest>,
+}
+
+#[derive(Deserialize)]
+struct FirstLine {
+    export_end: Option<Digest>,
 }
 
 /// A completed state snapshot that was found in an export.
@@ -47,8 +68,8 @@ pub(crate) struct ExportedSnapshot {
     pub snapshot: SnapshotId,
     /// The digest of the cluster state.
     pub state_digest: Digest,
-    /// The chain hash of the preceding record. Comparing hashes with the cluster's is the only way
-    /// to detect a truncated export.
+    /// The chain hash of the preceding record. Only a comparison with the cluster's hash detects a
+    /// forged export.
     pub chain: Digest,
     pub signers: Vec<NodeName>,
 }
@@ -98,23 +119,24 @@ pub(crate) fn verify_export(
     let mut records = read_records(path)?;
     let empty_error = || Failure::usage(format!("{} contains no journal records", path.display()));
     let first = records.next().ok_or_else(empty_error)??;
-    let Some(start_chain) = initial_chain(path, &first)? else {
+    let cursor = first.record.cursor();
+    let Some(start_chain) = initial_chain(path, &first.record)? else {
         return Ok(Err(format!(
-            "record {} was modified, or earlier records are missing",
-            first.cursor()
+            "record {cursor} was modified, or earlier records are missing"
         )));
     };
     let mut export = VerifiedExport {
         count: 0,
-        first: first.cursor(),
-        last: first.cursor(),
+        first: cursor,
+        last: cursor,
         chain: start_chain,
         approvals: 0,
         snapshots: Vec::new(),
         matched_chain: None,
+        end: first.end.map_or(End::Unknown, End::Missing),
     };
-    for record in std::iter::once(Ok(first)).chain(records) {
-        if let Err(reason) = export.add(&record?) {
+    for line in std::iter::once(Ok(first)).chain(records) {
+        if let Err(reason) = export.add(&line?.record) {
             return Ok(Err(format!("line {}: {reason}", export.count + 1)));
         }
         export.matched_chain = if wanted.contains(&export.chain) {
@@ -135,8 +157,8 @@ fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure>
     if precedes_first(&empty_chain) {
         return Ok(Some(empty_chain));
     }
-    for record in read_records(path)? {
-        if let Some(Fact::JournalPruned { chain, .. }) = record?.fact.to_fact()
+    for line in read_records(path)? {
+        if let Some(Fact::JournalPruned { chain, .. }) = line?.record.fact.to_fact()
             && precedes_first(&chain)
         {
             return Ok(Some(chain));
@@ -146,19 +168,27 @@ fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure>
 }
 
 /// Parses an export lazily, one record per line.
-fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Failure> {
+fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Line, Failure>>, Failure> {
     let read_error = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
     let file = File::open(path).map_err(|error| read_error(error.to_string()))?;
     let lines = (1_u64..).zip(export_lines::read(file));
     let is_skipped = |line: &[u8]| is_header(line) || is_blank(line);
     let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_skipped));
+    let mut is_first = true;
     Ok(records.map(move |(number, line)| {
         let line = line.map_err(|error| read_error(error.to_string()))?;
         format::check(&line).map_err(|version_error| read_error(version_error.to_string()))?;
-        let record = serde_json::from_slice(line.trim_ascii_end());
-        record.map_err(|error| {
+        let invalid = |error: serde_json::Error| {
             read_error(format!("invalid journal record on line {number}: {error}"))
-        })
+        };
+        let json = line.trim_ascii_end();
+        let record = serde_json::from_slice(json).map_err(invalid)?;
+        let mut end = None;
+        if std::mem::take(&mut is_first) {
+            let first: FirstLine = serde_json::from_slice(json).map_err(invalid)?;
+            end = first.export_end;
+        }
+        Ok(Line { record, end })
     }))
 }
 
@@ -211,6 +241,9 @@ impl VerifiedExport {
                 });
             }
             _ => {}
+        }
+        if self.end == End::Missing(record.chain) {
+            self.end = End::Reached;
         }
         self.count += 1;
         (self.last, self.chain) = (record.cursor(), record.chain);

@@ -73,8 +73,9 @@ pub(crate) fn pages(
 /// Exports the journal. If the member shuts down midway or the caller's access ends, the connection
 /// is aborted, so that a partial export cannot be mistaken for a complete one.
 async fn export(call: Call) -> Result<Lines, Problem> {
-    let last = call.read().await?.state.head.journal.last_index;
-    let records = pages(&call, 0, last).map_err(|error| error.to_string());
+    let head = call.read().await?.state.head.journal.clone();
+    let mut export_end = Some(head.chain);
+    let records = pages(&call, 0, head.last_index).map_err(|error| error.to_string());
     let call = Arc::new(call);
     let records = records.and_then(move |page| {
         let call = Arc::clone(&call);
@@ -83,10 +84,11 @@ async fn export(call: Call) -> Result<Lines, Problem> {
             page.ok_or_else(|| "the caller's access has ended".to_owned())
         }
     });
-    let lines = records.map_ok(|page| {
+    let lines = records.map_ok(move |page| {
         let mut lines = Vec::new();
         for record in page {
-            lines.extend(journal::Record::from(&*record).export_line().into_bytes());
+            let line = journal::Record::from(&*record).export_line(export_end.take());
+            lines.extend(line.into_bytes());
             lines.push(b'\n');
         }
         lines
