@@ -1,12 +1,13 @@
-//! Tests that a cluster-state backup restores whole, at the largest size that the limits allow, and
-//! that a backup of a newer cluster version is rejected.
+//! Tests that a cluster-state backup restores whole, at the largest size that the limits allow, that
+//! a restore learns of later revocations, and that a backup of a newer cluster version is rejected.
 
+use aegis_updates_cluster::state_machine::commands::TrustRepository;
 use aegis_updates_model::access::principal::Role;
 use aegis_updates_model::access::token::Permission;
 use aegis_updates_model::base::base64::Base64;
 use aegis_updates_model::base::limits::{CACHE_FLOORS_MAX, CACHE_KEY_LENGTH_MAX, TOKENS_MAX};
 use aegis_updates_model::base::version::Cluster;
-use aegis_updates_testbed::in_process::fixtures::{node_name, submission, token};
+use aegis_updates_testbed::in_process::fixtures::{node_name, repository, submission, token};
 use aegis_updates_testbed::in_process::rig::{ME, Rig, TIMEOUT};
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::json;
@@ -27,6 +28,28 @@ async fn send(rig: &Rig, request: ApiRequest) -> serde_json::Value {
     let response = request.header("x-reason", "a test").send(&rig.api).await;
     assert!(response.status < 300, "{}", response.text());
     response.json()
+}
+
+/// The rig's host finds a revocation under the root `revoking`, and cannot read `forged`.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn restore_reads_the_repository_but_does_not_need_it() {
+    for (root, revocations) in [("revoking", 1), ("forged", 0)] {
+        let old = Rig::with_nodes(1).await;
+        let mut repository = repository();
+        repository.root = root.to_owned();
+        old.must_apply(ME, TrustRepository { repository }.into())
+            .await;
+        let backup = send(&old, ApiRequest::get("/records")).await;
+        assert_eq!(old.state().quarantine.len(), 0);
+        old.shutdown().await;
+
+        let new = Rig::with_nodes(1).await;
+        let body = json!({ "cluster": "lost", "epoch": 1, "rows": backup["rows"] });
+        send(&new, ApiRequest::post("/records", body)).await;
+        assert_eq!(new.state().repositories.len(), 1);
+        assert_eq!(new.state().quarantine.len(), revocations, "{root}");
+        new.shutdown().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

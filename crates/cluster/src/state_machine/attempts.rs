@@ -1,13 +1,15 @@
 //! Remembers the releases that have had a plan, because none of them is rolled automatically again.
 //!
 //! A plan is its own record. An `Attempt` takes its place when it is pruned
-//! or left behind by a restore, so that an operator's rejection of a release holds (R27).
+//! or left behind by a restore, so that an operator's rejection of a release holds (R27), and so does
+//! a point of no return.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::plan::{Plan, Status};
+use aegis_updates_model::plans::spec::Release;
 use semver::Version;
 use serde::{Deserialize, Serialize};
 
@@ -27,6 +29,9 @@ pub struct Attempt {
     pub plan: PlanId,
     /// Whether a rollback plan undid the release.
     pub was_undone: bool,
+    /// The release, if one of its plans passed the point of no return.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub past_no_return: Option<Release>,
 }
 
 impl Row for Attempt {
@@ -63,6 +68,10 @@ pub(crate) fn all(state: &State) -> Vec<Attempt> {
             version: plan.release.as_ref()?.version.clone(),
             plan: plan.id,
             was_undone: undone.contains(&plan.id),
+            past_no_return: plan
+                .release
+                .clone()
+                .filter(|_| plan.past_point_of_no_return),
         })
     });
     let mut attempts = BTreeMap::new();
@@ -72,6 +81,9 @@ pub(crate) fn all(state: &State) -> Vec<Attempt> {
             .or_insert_with(|| attempt.clone());
         merged.plan = merged.plan.max(attempt.plan);
         merged.was_undone |= attempt.was_undone;
+        if attempt.past_no_return.is_some() {
+            merged.past_no_return = attempt.past_no_return;
+        }
     }
     attempts.into_values().collect()
 }

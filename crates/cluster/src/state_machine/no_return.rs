@@ -56,7 +56,11 @@ pub(crate) fn passed(state: &State) -> impl Iterator<Item = &Release> {
         .plans
         .values()
         .filter(|plan| plan.past_point_of_no_return);
-    plans.filter_map(|plan| plan.release.as_ref())
+    let attempts = state.attempts.values();
+    let earlier = attempts.filter_map(|attempt| attempt.past_no_return.as_ref());
+    plans
+        .filter_map(|plan| plan.release.as_ref())
+        .chain(earlier)
 }
 
 /// Returns an installed irreversible release that is newer than `older`, if any. `older` cannot

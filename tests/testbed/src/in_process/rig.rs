@@ -20,6 +20,7 @@ use aegis_updates_host_release::{InspectRequest, TrustError, VerifiedRepository}
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::MemberId;
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
+use aegis_updates_model::releases::quarantine::Revocation;
 use aegis_updates_model::releases::repository::Repository;
 use aegis_updates_raft::application::{Node as RaftNode, Payload};
 use aegis_updates_raft::fatal::Fatal;
@@ -311,11 +312,12 @@ impl LocalHost for StubHost {
         Box::pin(ready(Ok(is_binary.then_some(request.digest))))
     }
 
-    /// Returns an empty repository, or an error if the root is the text `forged`.
+    /// Returns an empty repository, or an error if the root is the text `forged`. If the root is
+    /// `revoking`, a download finds that the binary `new` is revoked.
     fn read_repository(
         &self,
-        repository: Repository,
-        _: Option<Vec<String>>,
+        mut repository: Repository,
+        origins: Option<Vec<String>>,
         _: u64,
     ) -> BoxFuture<'_, Result<VerifiedRepository, TrustError>> {
         Box::pin(async move {
@@ -325,6 +327,15 @@ impl LocalHost for StubHost {
                     why: "no signature holds".to_owned(),
                     code: "untrusted_repository",
                 });
+            }
+            if repository.root == "revoking" && origins.is_some() {
+                let revocation = Revocation {
+                    version: "1.1.0".to_owned(),
+                    reason: "it loses writes".to_owned(),
+                };
+                let metadata = &mut repository.metadata;
+                metadata.versions.timestamp = 1;
+                metadata.revoked.insert(Digest::of(b"new"), revocation);
             }
             Ok(VerifiedRepository {
                 ignored: Vec::new(),

@@ -22,7 +22,7 @@ use crate::state_machine::commands::{
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{PLAN, TestCluster, name, release, spec};
-use crate::state_machine::{attempts, managed_state, persistence, table};
+use crate::state_machine::{attempts, managed_state, no_return, persistence, table};
 
 const ALWAYS: &str = "daily 00:00-00:00";
 
@@ -274,6 +274,17 @@ fn rejected_release_stays_rejected_after_two_restores() {
     assert_eq!(blockers(&restored(&first)), ["tried"]);
     let untried = restored(&with_offer());
     assert_eq!(blockers(&untried), [""; 0]);
+}
+
+#[test]
+fn point_of_no_return_holds_after_two_restores() {
+    for has_passed in [false, true] {
+        let mut source = with_rejected_offer();
+        source.plan().past_point_of_no_return = has_passed;
+        let cluster = restored(&restored(&source));
+        let is_irreversible = no_return::is_inherited(&cluster.state, &release(), None);
+        assert_eq!(is_irreversible, has_passed);
+    }
 }
 
 #[test]

@@ -5,11 +5,12 @@ use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::records::{Records, Restore, Row};
 use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_cluster::snapshots::{StateSnapshot, Status};
-use aegis_updates_cluster::state_machine::commands::RestoreState;
+use aegis_updates_cluster::state_machine::commands::{RestoreState, UpdateMetadata};
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::{managed_state, persistence};
 use aegis_updates_model::base::version::Cluster;
 
+use crate::control::service::MetadataSource;
 use crate::http::call::Call;
 use crate::http::error::Problem;
 use crate::http::parameters::READ;
@@ -56,7 +57,24 @@ async fn restore(call: Call, body: Restore) -> Result<WriteOutcome, Problem> {
         epoch: body.epoch,
         rows: rows.collect(),
     };
-    Ok(call.submit(command).await?.into())
+    let reply = call.submit(command).await?;
+    // The restore is committed. If the repository is unreachable, the leader's poll catches up.
+    call.before_deadline(refresh_metadata(&call)).await;
+    Ok(reply.into())
+}
+
+/// Stores the repository's current metadata, so that a release that was revoked after the backup is
+/// not rolled automatically. Only the restored settings allow the repository's URL.
+async fn refresh_metadata(call: &Call) -> Option<()> {
+    let state = call.read().await.ok()?.state;
+    let repository = state.repositories.get(&())?.clone();
+    let verified = call
+        .api
+        .core
+        .read_repository(repository, MetadataSource::Origin);
+    let metadata = verified.await.ok()?.metadata;
+    let stored = call.submit_unkeyed(UpdateMetadata { metadata }).await;
+    stored.ok().map(drop)
 }
 
 /// Rejects a backup from a newer cluster version, whose rows may have fields that this build drops.
