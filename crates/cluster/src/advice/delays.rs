@@ -4,11 +4,13 @@ use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::plans::plan::Plan;
 
 use super::hosts::{host_working_wait, unreachable_wait};
+use super::remedy::Remedy;
 use super::wait::Wait;
 use super::{handover, paused, wait_reasons};
 use crate::decision::decide::{Decision, Delay, leads_open_term};
 use crate::decision::rollout::is_reachable;
 use crate::state_machine::commands::Command;
+use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
 
 /// Returns the waits of a decision that was made from the same `state` and `view`.
@@ -55,6 +57,7 @@ fn describe(state: &State, view: &ClusterView, plan: &Plan, delay: &Delay) -> Op
             let gates = wait_reasons::gates(plan.id, name, blocked);
             return Some(gates.chain(unreachable_holders).collect());
         }
+        Delay::BreakingChange(refusal) => breaking_change(plan, refusal)?,
         Delay::NeedsOperator(name, why) => wait_reasons::needs_operator(name, why),
         Delay::HandBack(name) => handover::hand_back_wait(name),
         Delay::Stopping => match plan.rollback_notice_until_run_ms {
@@ -66,4 +69,16 @@ fn describe(state: &State, view: &ClusterView, plan: &Plan, delay: &Delay) -> Op
         Delay::Paused => paused::wait(state, view, plan),
     };
     Some(vec![wait])
+}
+
+fn breaking_change(plan: &Plan, refusal: &Refusal) -> Option<Wait> {
+    let Refusal::BreakingChange { node, flags, .. } = refusal else {
+        return None;
+    };
+    let wait = Wait::needs_operator(refusal.code(), node, refusal.to_string())
+        .then(format!(
+            "no further node is updated. To install the release, roll back and then repeat the roll with {flags}"
+        ))
+        .suggest("to end the plan", Remedy::Rollback(Some(plan.id)));
+    Some(wait)
 }

@@ -45,6 +45,7 @@ use super::handover::returning_leader;
 use super::{automatic, ca_rotation, down_hosts, missing_data, no_return};
 use crate::decision::{housekeeping, rollback, rollout};
 use crate::state_machine::commands::Command;
+use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
 
 /// The result of one call to `decide`.
@@ -69,6 +70,8 @@ pub enum Delay {
     HostWorking(NodeName),
     /// The node is next, but these safety checks fail.
     Blocked(NodeName, Vec<BlockedGate>),
+    /// The next node would cross a breaking change that was declared after the plan's start.
+    BreakingChange(Box<Refusal>),
     /// The node did not recover, for this stored reason.
     NeedsOperator(NodeName, String),
     /// The node is becoming the database's primary again.

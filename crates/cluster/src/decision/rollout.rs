@@ -14,6 +14,7 @@ use aegis_updates_model::plans::progress::Status;
 
 use crate::decision::decide::{Decision, Delay};
 use crate::decision::{gates, handoff, order};
+use crate::state_machine::breaking_changes;
 use crate::state_machine::commands::{Command, Grant, Purpose, RecordHandoffFailure};
 use crate::state_machine::state::State;
 
@@ -101,6 +102,10 @@ fn grant_next(
     let (purpose, blocked) = grant_checks(state, view, plan, node);
     if !blocked.is_empty() {
         delays.push((plan.id, Delay::Blocked(node.name.clone(), blocked)));
+        return Decision::wait(delays);
+    }
+    if let Err(refusal) = breaking_changes::check_next_node(state, plan, node) {
+        delays.push((plan.id, Delay::BreakingChange(Box::new(refusal))));
         return Decision::wait(delays);
     }
     if handoff::is_required(state, view, node) {

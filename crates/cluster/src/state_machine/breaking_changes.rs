@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::spec::Release;
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::version::parse_reported;
@@ -50,6 +51,22 @@ pub(crate) fn check_automatic(
     let crossed = crossed(state, repository, release, None).into_iter();
     let skipped = crossed.filter(|(change, _)| !release.has_version(&change.version));
     refuse_any(state, release, skipped)
+}
+
+/// Checks the next node of a running update against the changes that were declared since its start.
+///
+/// A hard fork is exempt, because a wait would prolong its downtime. So is a node of an unknown
+/// version, which the plan may be about to repair.
+pub(crate) fn check_next_node(state: &State, plan: &Plan, node: &Node) -> Result<(), Refusal> {
+    let (Some(release), Some(repository)) = (&plan.release, state.repositories.get(&())) else {
+        return Ok(());
+    };
+    let version = node_version(state, node).and_then(|it| parse_reported(&it));
+    if !plan.is_update() || plan.strategy.hard_fork || version.is_none() {
+        return Ok(());
+    }
+    let nodes = BTreeSet::from([node.name.clone()]);
+    check(state, repository, release, Some(&nodes), &plan.strategy)
 }
 
 /// Returns the flags to add to a suggested roll of `release` on all nodes, if it needs any.

@@ -2,6 +2,7 @@
 //! repository offers 1.2.0.
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 use serde_json::{Map, json};
@@ -140,6 +141,30 @@ fn entry_that_crosses_a_breaking_change_is_rejected() {
     let sha256 = Digest::of(b"newest");
     let result = fixture.try_commit(Command::RollNewest(RollNewest { sha256 }));
     assert!(result.is_err(), "{result:?}");
+}
+
+#[test]
+fn change_that_is_declared_during_a_plan_stops_it_before_its_next_node() {
+    for (declared, flag, backs_up_data, stops) in [
+        ("1.2.0", "hard_fork", false, true),
+        ("1.1.5", "hard_fork", true, true),
+        ("1.1.5", "back_up_data", false, true),
+        ("1.1.5", "back_up_data", true, false),
+        ("1.1.0", "hard_fork", false, false),
+        ("1.3.0", "hard_fork", false, false),
+    ] {
+        let mut fixture = declaring(&[(declared, flag)]);
+        let plan = fixture.plan();
+        plan.status = Status::InProgress;
+        let release = plan.release.as_mut().unwrap();
+        release.version = "1.2.0".parse().unwrap();
+        release.back_up_data = backs_up_data;
+        let is_stopped = fixture.next_granted_node().is_none();
+        assert_eq!(is_stopped, stops, "{declared} {flag}");
+        if stops {
+            assert_eq!(fixture.waits(), ["breaking_change"]);
+        }
+    }
 }
 
 #[test]
