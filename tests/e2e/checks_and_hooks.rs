@@ -69,7 +69,9 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let stdout = String::from_utf8_lossy(&failed_roll.stdout);
     // Exit code 11: the update was rolled back.
     assert_eq!(failed_roll.status.code(), Some(11), "{failed_roll:?}");
-    assert_contains(&stdout, &["smoke", "orders fail"]);
+    assert_contains(&stdout, &["smoke"]);
+    let stderr = String::from_utf8_lossy(&failed_roll.stderr);
+    assert_contains(&stderr, &["orders fail"]);
     stage::wait_all_healthy(&cluster, &observer).await;
     // One node was drained twice: for its update and for its rollback.
     assert_eq!(["drained", "before", "rejoined"].map(hook_count), [2, 0, 2]);

@@ -46,6 +46,7 @@ mod roll_safeguards;
 mod certificates;
 mod checks_and_hooks;
 mod database_outage;
+mod excerpts;
 mod failure_classes;
 mod foreign_files;
 mod maintenance;

@@ -214,15 +214,15 @@ async fn console_shows_a_failure_findings_and_a_dead_host() {
     for expected in ["Node\tZone\tVersion\tStatus", "\teast\t", " leader\t"] {
         browser.wait_for_text(expected).await;
     }
-    browser.wait_for_text("Database log").await;
+    browser.wait_for_text("node logs").await;
     browser.evaluate(ADD_FINDINGS).await;
     follow_link(&browser, "#p-1", "Data on n2").await;
     let details = read_text(&browser, "#detail").await;
-    for once in ["shared finding", "Database log", "Rolled back to\n1.0.0"] {
+    for once in ["shared finding", "Rolled back to\n1.0.0"] {
         assert_eq!(details.matches(once).count(), 1, "{once}: {details}");
     }
     assert!(details.contains("Data on all 3 nodes\nshared"), "{details}");
-    assert!(!details.contains("last log lines"), "{details}");
+    assert!(!details.contains("crashing at start"), "{details}");
     browser.screenshot("failed-plan").await;
 
     cluster.kill_daemon("n3").await;

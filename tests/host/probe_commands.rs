@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aegis_updates_host_database::Peer;
 use aegis_updates_host_database::http::{CommandRunner, Connection, Http};
-use aegis_updates_host_os::proc;
+use aegis_updates_host_os::{excerpts, proc};
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -71,11 +71,11 @@ fn read(directory: &TempDir, name: &str) -> String {
 }
 
 #[tokio::test]
-async fn failed_command_is_quoted_and_unusable_command_is_unknown() {
+async fn failed_command_is_unhealthy_and_unusable_command_is_unknown() {
     for (command, detail, is_unknown) in [
         (
             script("echo bad $PASSWORD >&2; exit 1"),
-            "bad (hidden)",
+            "failed (exit status: 1)",
             false,
         ),
         (json!(["/no/such"]), "failed to run `/no/such`", true),
@@ -85,6 +85,30 @@ async fn failed_command_is_quoted_and_unusable_command_is_unknown() {
         let probe = http.probe(&[], TIMEOUT).await;
         assert!(probe.health.detail.contains(detail), "{probe:?}");
         assert_eq!(probe.unknown_reason.is_some(), is_unknown);
+    }
+}
+
+#[tokio::test]
+async fn output_of_a_failed_probe_is_kept_out_of_its_message() {
+    for (number, (ending, condition)) in [
+        (">&2; exit 1", Value::Null),
+        (">&2; exit 127", Value::Null),
+        ("", Value::Null),
+        ("", json!({ "equals": "PONG" })),
+        ("", json!({ "pointer": "/up", "equals": 1 })),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        // The program's name is the excerpt's source, so other tests must not share it.
+        let script = format!("echo jane-{number} $PASSWORD {ending}");
+        let health = json!({ "command": ["env", "sh", "-c", script], "condition": condition });
+        let (http, _directory) = adapter(json!({ "health": health }));
+        let probe = http.probe(&[], TIMEOUT).await;
+        assert!(probe.health.detail.contains("node logs"), "{probe:?}");
+        assert!(!format!("{probe:?}").contains("jane"), "{probe:?}");
+        let expected = [format!("jane-{number} (hidden)")];
+        assert!(excerpts::list().iter().any(|it| it.lines == expected));
     }
 }
 

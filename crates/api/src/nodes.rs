@@ -48,6 +48,19 @@ pub struct NodeResponse {
 pub struct DatabaseLog {
     /// The log lines, oldest first.
     pub lines: Vec<String>,
+    /// Why the log could not be read. Without excerpts, that is an error response instead.
+    pub problem: Option<String>,
+    /// The output of recent failures on the host, oldest first. A restart of its daemon clears them.
+    pub excerpts: Vec<Excerpt>,
+}
+
+/// The last output of a failed database, trial, hook, check or probe.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Excerpt {
+    /// What produced the output, in words. A host keeps the newest excerpt of each source.
+    pub source: String,
+    pub recorded_at: Option<String>,
+    pub lines: Vec<String>,
 }
 
 /// The copies of a node's data directory that its host keeps.

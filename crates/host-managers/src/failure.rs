@@ -1,25 +1,32 @@
 //! Describes why the database is not running.
 
-use aegis_updates_model::base::text::quote_log;
-
-/// The number of log lines in the description of a failure.
+/// The number of log lines that are kept of a failure.
 pub const FAILURE_LOG_LINES: usize = 4;
 
+/// What a process manager knows about a database that is down.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct FailureReport {
+    /// The manager's own findings, which any caller may see.
+    pub causes: Vec<String>,
+    /// The database's last log lines, which must not be part of a message.
+    pub log: Vec<String>,
+}
+
+impl FailureReport {
+    pub fn new(last_exit: Option<String>, log: Vec<String>) -> Self {
+        let exit = last_exit.map(|exit| format!("it last ended with {exit}"));
+        let causes = Vec::from_iter(exit);
+        Self { causes, log }
+    }
+}
+
 /// PM2 and systemd keep one log across restarts, so it ends with older lines if a process printed
-/// nothing. The notice is part of the quotation, so that it is shown only where the log is.
+/// nothing.
 pub(crate) fn with_age_notice(mut log: Vec<String>) -> Vec<String> {
-    if quote_log(&log).is_some() {
+    if log.iter().any(|line| !line.trim().is_empty()) {
         log.insert(0, "(may be from an earlier process)".to_owned());
     }
     log
-}
-
-/// Formats how the database last exited and what it last logged, for a one-line message.
-pub fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
-    let exit = last_exit.map(|exit| format!("it last ended with {exit}"));
-    let log = quote_log(log);
-    let parts: Vec<String> = exit.into_iter().chain(log).collect();
-    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 #[cfg(test)]
@@ -27,18 +34,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn failure_has_no_colour_codes() {
-        let log = ["\x1b[1;32mINFO\x1b[0m took [5ms]".to_owned()];
-        assert_eq!(
-            super::format_failure(None, &log).unwrap(),
-            "last log lines: «INFO took [5ms]»"
-        );
-    }
-
-    #[test]
     fn age_notice_precedes_only_a_log_with_content() {
         let log = with_age_notice(vec!["stopped".to_owned()]);
         assert_eq!(log, ["(may be from an earlier process)", "stopped"]);
-        assert_eq!(quote_log(&with_age_notice(vec![String::new()])), None);
+        assert_eq!(with_age_notice(vec![String::new()]), [""]);
     }
 }

@@ -27,7 +27,7 @@ mod stop;
 pub use self::clients::active_clients;
 pub use self::error::Error as ManagerError;
 pub use self::external::ExternalManager;
-pub use self::failure::{FAILURE_LOG_LINES, format_failure};
+pub use self::failure::{FAILURE_LOG_LINES, FailureReport};
 pub use self::manager::{ProcessManager, RunningProcess};
 pub use self::save_risk::find_save_risk;
 pub use self::stop::{StopMethod, StopSignal};

@@ -17,6 +17,7 @@ use error::Error;
 use futures_util::future::BoxFuture;
 
 use crate::error;
+use crate::failure::FailureReport;
 use crate::service::change::{ServiceChange, ServiceNeeds};
 use crate::service::declared::Declared;
 
@@ -150,7 +151,7 @@ pub trait ProcessManager: Send + Sync + 'static {
     fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>>;
 
     /// Describes why the database is down, with its exit status and last log lines if known.
-    fn describe_failure(&self) -> BoxFuture<'_, Option<String>>;
+    fn describe_failure(&self) -> BoxFuture<'_, FailureReport>;
 
     /// Tells an operator how to start the database, if the manager has left it down. This is not
     /// part of `describe_failure`, whose text stays in a plan after the database has recovered.

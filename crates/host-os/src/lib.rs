@@ -34,6 +34,11 @@ pub use self::process::idle::{idle_clients, is_computing, recent_senders, runnin
 pub use self::process::launch::{Launch, argument as launch_argument, is_database_variable};
 pub use self::process::lock::{Error as LockError, ExecutorLock};
 
+/// The output of failed programs, which stays on this host.
+pub mod excerpts {
+    pub use crate::process::excerpts::{Excerpt, keep, list, refer};
+}
+
 /// What `/proc` reports about a process.
 pub mod proc {
     pub use crate::process::proc::{

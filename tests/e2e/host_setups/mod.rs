@@ -150,8 +150,10 @@ fn crash_shows_its_cause_under_every_manager() {
         host.install_pm2();
         host.run(&format!(
             "{start}; form
-            if roll 1.6.6; then exit 1; fi
-            status_has 'injected fault: crashing at start'
+            if roll 1.6.6 > rolled 2>&1; then exit 1; fi
+            grep 'injected fault: crashing at start' rolled
+            status_has 'node logs'
+            if status_has 'injected fault'; then exit 1; fi
             aegis-updates node logs db1 | grep 'injected fault'"
         ));
     }

@@ -118,6 +118,8 @@ command = ["sh", "-c", "printf '\\033[2Jno orders'; exit 1"]
     stage::configure(&mut cluster, "[notify]", |_| check.to_owned()).await;
     allow_uploads(&cluster).await;
     let script = r#"mint 1.1.0 db; preview 1.1.0 --url $WEB/db --sha256 $(sha db) > seen || true
-        says 'check smoke does not pass.*no orders' cat seen; fails grep $'\e' seen"#;
+        says 'check smoke does not pass.*node logs' cat seen; fails grep 'no orders' seen
+        for node in n1 n2 n3; do au node logs $node; done > logs 2>&1
+        says 'no orders' cat logs; fails grep $'\e' logs"#;
     run_cases(&cluster, &[("failing check", script)]).await;
 }

@@ -19,7 +19,7 @@ use clap::Subcommand;
 use super::drain::{DrainArgs, drain, undrain};
 use super::node_data;
 use crate::exit::{Exit, Failure};
-use crate::follow::watch;
+use crate::follow::{excerpts, watch};
 use crate::globals::{DEFAULT_CONFIG, Format};
 use crate::options::node_name;
 use crate::output::term::note;
@@ -57,6 +57,9 @@ pub enum NodeVerb {
         labels: Vec<String>,
     },
     /// Show the end of a node's database log
+    ///
+    /// The last output of recent crashes, and of failed trials, hooks, checks and probes, follows on
+    /// standard error.
     Logs {
         /// Node whose log to show
         #[arg(value_parser = node_name::as_text)]
@@ -377,7 +380,13 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
     let query = LogQuery { limit: lines };
     let log: DatabaseLog = session.client.node_logs(node, &query).await?;
     match session.globals.output {
-        Format::Table | Format::Name => log.lines.iter().for_each(|line| output::line(line)),
+        Format::Table | Format::Name => {
+            log.lines.iter().for_each(|line| output::line(line));
+            if let Some(problem) = &log.problem {
+                note!("warning: failed to read the database log of {node}: {problem}");
+            }
+            log.excerpts.iter().for_each(|it| excerpts::print(node, it));
+        }
         format => output::print_document(format, &log),
     }
     Ok(())

@@ -1,5 +1,6 @@
 //! Follows a running plan: its progress, the findings of its rehearsal and its final report.
 
+pub(crate) mod excerpts;
 pub(crate) mod findings;
 pub(crate) mod receipt;
 pub(crate) mod review;

@@ -146,6 +146,7 @@ async fn run(
                 settled_summary(session, &plan_response.plan, deadline),
                 saved_lists::await_restored(session, &plan_response.plan),
             );
+            super::excerpts::print_for_plan(session, &plan_response.plan).await;
             if !is_table {
                 findings::note_pause(&plan_response.plan);
             }

@@ -3,7 +3,7 @@
 use aegis_updates_model::released_text::split_log;
 
 /// Starts each line of a quoted log.
-const LOG_MARGIN: &str = "│ ";
+pub(crate) const LOG_MARGIN: &str = "│ ";
 
 /// Wraps text at spaces to `width` columns. Continuation lines start with `indent`. A log that the
 /// text quotes follows on lines of its own.

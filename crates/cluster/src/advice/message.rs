@@ -11,7 +11,7 @@ use utoipa::ToSchema;
 pub struct MessageParts {
     /// The message in words, without the log.
     pub cause: String,
-    /// The lines that it quotes from the database's log.
+    /// The lines that it quotes from the database's log. Only texts of earlier releases have any.
     pub log: Vec<String>,
 }
 

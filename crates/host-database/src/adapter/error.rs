@@ -16,12 +16,14 @@ pub enum Error {
     UnexpectedStatus {
         url: String,
         status: u16,
+        /// Advice, or a pointer to the response. Never the response itself.
         quote: String,
     },
     #[error("{origin} failed ({status}){}", suffix(.quote))]
     CommandFailed {
         origin: String,
         status: ExitStatus,
+        /// A pointer to the output, if there was any.
         quote: String,
         /// The output reports a refused login or certificate.
         is_refusal: bool,
@@ -38,8 +40,9 @@ pub enum Error {
     ConditionNotMet { url: String, found: String },
     #[error("failed to transfer the database's leadership: {why}")]
     TransferFailed { why: String },
-    /// The response body reports a failure, even if the status is 200.
-    #[error("{url} rejected the request: {message}")]
+    /// The response body reports a failure, even if the status is 200. `message` is not displayed,
+    /// because it can contain records.
+    #[error("{url} rejected the request; see `node logs`")]
     Rejected { url: String, message: String },
     #[error(
         "{url} rejected the login with HTTP status {status}; check the configured database credentials"
@@ -87,7 +90,7 @@ impl Error {
     }
 }
 
-/// Formats what the database reported, if anything, for the end of a message.
+/// Formats a remark, if there is one, for the end of a message.
 fn suffix(quote: &str) -> String {
     if quote.is_empty() {
         String::new()

@@ -43,7 +43,7 @@ use self::query_time::QueryTime;
 use self::stop_record::StopRecord;
 use crate::dependents::Dependents;
 use crate::error::Error;
-use crate::failure::{FAILURE_LOG_LINES, format_failure, with_age_notice};
+use crate::failure::{FAILURE_LOG_LINES, FailureReport, with_age_notice};
 use crate::manager::ProcessManager;
 use crate::save_risk::find_save_risk;
 use crate::service::backend::{ServiceBackend, ServiceState, ServiceStatus};
@@ -252,16 +252,17 @@ impl ProcessManager for ExternalManager {
         })
     }
 
-    fn describe_failure(&self) -> BoxFuture<'_, Option<String>> {
+    fn describe_failure(&self) -> BoxFuture<'_, FailureReport> {
         Box::pin(async move {
             let slow = self.query_time.slow().map(|slow| slow.to_string());
-            let mut causes = Vec::from_iter(slow);
+            let mut report = FailureReport::default();
             let cached = self.cache().status.clone();
             if let Some((_, status)) = cached {
                 let log = self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default();
-                causes.extend(format_failure(status.last_exit, &with_age_notice(log)));
+                report = FailureReport::new(status.last_exit, with_age_notice(log));
             }
-            (!causes.is_empty()).then(|| causes.join("; "))
+            report.causes = slow.into_iter().chain(report.causes).collect();
+            report
         })
     }
 

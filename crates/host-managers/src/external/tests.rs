@@ -171,7 +171,7 @@ async fn slow_manager_is_blamed_for_a_start_timeout() {
     let start = timeout(Duration::from_secs(10), manager.wait_for_start());
     start.await.unwrap_err();
     assert!(manager.is_preparing_start());
-    let cause = manager.describe_failure().await.unwrap();
+    let cause = manager.describe_failure().await.causes.concat();
     assert!(cause.contains("process manager is slow"), "{cause}");
     manager.query_time.measure(async {}).await;
     assert!(!manager.is_preparing_start());
@@ -346,6 +346,6 @@ async fn start_advice_is_not_part_of_the_recorded_failure() {
     let path = directory.path();
     let manager = ExternalManager::new(FakeService::stopped(), path.join("db"), path);
     manager.refresh_status().await.unwrap();
-    assert_eq!(manager.describe_failure().await, None);
+    assert_eq!(manager.describe_failure().await, Default::default());
     assert!(manager.start_advice().unwrap().contains("`start old`"));
 }

@@ -4,11 +4,11 @@
 
 use std::time::Duration;
 
-use aegis_updates_host_os::{Install, proc, run_blocking};
+use aegis_updates_host_os::{Install, excerpts, proc, run_blocking};
 use futures_util::future::BoxFuture;
 
 use super::backend::{ServiceBackend, ServiceState, ServiceStatus};
-use crate::commands::{run, run_unchecked};
+use crate::commands::run_unchecked;
 use crate::error::Error;
 
 /// Controls the database through two configured commands.
@@ -69,12 +69,17 @@ impl ServiceBackend for CommandBackend {
     fn start(&self, _state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             // Unlike a request to systemd or PM2, an init script fails if the database crashes.
-            run(&self.name(), Self::build_command(&self.start))
-                .await
-                .map(drop)
-                .map_err(|error| Error::StartFailed {
-                    why: error.to_string(),
-                })
+            let why = match run_unchecked(&self.name(), Self::build_command(&self.start)).await {
+                Ok(output) if output.status.success() => return Ok(()),
+                // The database may share the script's error output.
+                Ok(output) => excerpts::refer(
+                    format!("{} failed ({})", self.name(), output.status),
+                    "the start command",
+                    &String::from_utf8_lossy(&output.stderr),
+                ),
+                Err(error) => error.to_string(),
+            };
+            Err(Error::StartFailed { why })
         })
     }
 
@@ -122,8 +127,11 @@ mod tests {
     #[tokio::test]
     async fn failed_start_command_is_a_failed_start() {
         let mut backend = command("true");
-        backend.start = vec!["false".to_owned()];
+        let script = "printf %s-%s jane doe >&2; false";
+        backend.start = ["sh", "-c", script].map(str::to_owned).to_vec();
         let error = backend.start(ServiceState::Stopped).await.unwrap_err();
         assert!(matches!(error, Error::StartFailed { .. }), "{error}");
+        assert!(!error.to_string().contains("jane-doe"), "{error}");
+        assert!(excerpts::list().iter().any(|it| it.lines == ["jane-doe"]));
     }
 }

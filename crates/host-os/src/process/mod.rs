@@ -1,5 +1,6 @@
 //! Inspects processes and their sockets, and runs commands.
 
+pub(crate) mod excerpts;
 pub(crate) mod identity;
 pub(crate) mod idle;
 pub(crate) mod launch;

@@ -7,17 +7,15 @@ use std::io::{Read as _, Seek as _, SeekFrom};
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_model::base::text::plain_text;
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::time::timeout;
 
+use crate::process::excerpts;
 use crate::process::lock::ExecutorLock;
 use crate::system::session::{ResourceLimits, kill_group, set_new_session, spawn};
 
-/// How many characters of the last output line an error includes.
-const LAST_LINE_MAX_CHARS: usize = 200;
-/// How many bytes from the end of the output are searched for the last line.
+/// How many bytes from the end of the output are searched for an excerpt.
 const TAIL_BYTES: u64 = 4 << 10;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,13 +23,9 @@ pub enum Error {
     /// The program produced no exit status, because it could not be started or timed out.
     #[error("{program} {why}")]
     NoResult { program: String, why: String },
-    /// The program exited unsuccessfully.
-    #[error("{program} failed ({status}){output}")]
-    Failed {
-        program: String,
-        status: String,
-        output: String,
-    },
+    /// The program exited unsuccessfully. Its output is in `excerpts`.
+    #[error("{program} failed {outcome}")]
+    Failed { program: String, outcome: String },
 }
 
 /// Runs a command with `input` on its standard input and `node` in the variable `NODE`. Succeeds if
@@ -144,25 +138,22 @@ async fn run_with(
     if status.success() {
         Ok(())
     } else {
+        let output = read_tail(&mut output).unwrap_or_default();
         Err(Error::Failed {
             program: program.clone(),
-            status: status.to_string(),
-            output: last_line(&mut output).map_or_else(String::new, |line| format!(": {line}")),
+            outcome: excerpts::refer(format!("({status})"), program, &output),
         })
     }
 }
 
-fn last_line(output: &mut File) -> Option<String> {
+fn read_tail(output: &mut File) -> Option<String> {
     let length = output.metadata().ok()?.len();
     output
         .seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))
         .ok()?;
     let mut tail = Vec::new();
     output.take(TAIL_BYTES).read_to_end(&mut tail).ok()?;
-    let text = plain_text(&String::from_utf8_lossy(&tail));
-    let line = text.lines().rev().map(str::trim);
-    let line = line.into_iter().find(|line| !line.is_empty())?;
-    Some(line.chars().take(LAST_LINE_MAX_CHARS).collect())
+    Some(String::from_utf8_lossy(&tail).into_owned())
 }
 
 #[cfg(test)]
@@ -175,13 +166,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn reports_exit_status_and_last_output_line() {
+    async fn reports_exit_status_and_keeps_the_output() {
         let time_limit = Duration::from_secs(50);
         let checks_input = "read line; test \"$line $NODE\" = 'a message n1'";
         assert_eq!(run_script(checks_input, time_limit).await, Ok(()));
         let failure = run_script("echo no; echo 'too slow' >&2; exit 3", time_limit).await;
         let failure = failure.unwrap_err().to_string();
-        assert_eq!(failure, "/bin/sh failed (exit status: 3): too slow");
+        assert_eq!(failure, "/bin/sh failed (exit status: 3); see `node logs`");
+        let kept = excerpts::list();
+        assert!(kept.iter().any(|it| it.lines == ["no", "too slow"]));
         assert_eq!(
             run_script("sleep 60 &", time_limit).await,
             Ok(()),

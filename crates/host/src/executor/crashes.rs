@@ -4,9 +4,10 @@
 use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_host_managers::ProcessManager;
-use aegis_updates_host_os::{MutexExt as _, ProcessIdentity};
+use aegis_updates_host_os::{MutexExt as _, ProcessIdentity, excerpts};
 use tokio::time::{Instant, timeout};
+
+use super::Executor;
 
 /// Reading the log delays a probe, so it is limited in time and in frequency.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -44,9 +45,10 @@ impl CrashTracker {
     }
 
     /// Takes the process that a probe found, and returns the cause of a recent unexpected exit.
+    /// `describe` is awaited only if that cause has to be read.
     pub(crate) async fn observe(
         &self,
-        manager: &dyn ProcessManager,
+        describe: impl Future<Output = Option<String>>,
         running: Option<ProcessIdentity>,
     ) -> Option<String> {
         let needs_read = {
@@ -61,13 +63,22 @@ impl CrashTracker {
             has_exited && !tracked.is_restarting && !is_fresh
         };
         if needs_read {
-            let cause = timeout(READ_TIMEOUT, manager.describe_failure())
-                .await
-                .ok()
-                .flatten();
+            let cause = timeout(READ_TIMEOUT, describe).await.ok().flatten();
             self.0.locked().cause = Some((Instant::now(), cause));
         }
         let (read_at, cause) = self.0.locked().cause.clone()?;
         cause.filter(|_| read_at.elapsed() < CAUSE_LIFETIME)
+    }
+}
+
+impl Executor {
+    /// Describes why the database is down, and keeps its last log lines. The log of a rollback would
+    /// bury them before an operator asks.
+    pub(super) async fn describe_failure(&self) -> Option<String> {
+        let report = self.process.describe_failure().await;
+        let log = self.redact(report.log.join("\n"));
+        let mut parts = report.causes;
+        parts.extend(excerpts::keep("the database", &log).map(str::to_owned));
+        (!parts.is_empty()).then(|| parts.join("; "))
     }
 }

@@ -349,11 +349,7 @@ impl HostEffects for Executor {
             Effect::Stage { .. } | Effect::BackUp { .. } | Effect::CheckBackup { .. }
         ) && self.is_in_rotation.load(Ordering::Relaxed);
         let work = Box::pin(self.run_effect(effect, cancel));
-        let redact = |failure: Failure| Failure {
-            detail: self.redact(failure.detail),
-            ..failure
-        };
-        Box::pin(async move { background::scope(is_background, work).await.map_err(redact) })
+        Box::pin(async move { background::scope(is_background, work).await })
     }
 
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {

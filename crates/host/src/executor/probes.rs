@@ -41,7 +41,10 @@ impl Executor {
         let is_locked = identity.is_none() && self.is_locked().await;
         manager_state.is_start_locked = is_locked;
         if !is_locked {
-            manager_state.failure = self.crashes.observe(&*self.process, identity).await;
+            manager_state.failure = self
+                .crashes
+                .observe(self.describe_failure(), identity)
+                .await;
         }
         let asked_ms = since_boot_ms();
         let peers = self.link.peers();

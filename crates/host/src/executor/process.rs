@@ -149,7 +149,7 @@ impl Executor {
         let running = match started {
             Ok(running) => running,
             Err(mut failure) => {
-                let cause = self.process.describe_failure().await;
+                let cause = self.describe_failure().await;
                 if let Some(cause) = cause.filter(|cause| !failure.detail.contains(cause)) {
                     failure.detail = format!("{}; {cause}", failure.detail);
                 }

@@ -51,7 +51,6 @@ impl Executor {
         ManagerStatus {
             changed_settings: work
                 .and_then(|work| self.protector.as_ref()?.settings.changed_settings(work)),
-            failure: status.failure.map(|text| self.redact(text)),
             ..status
         }
     }

@@ -322,9 +322,9 @@ async fn run_steps(
             let files = list_after_stop(&scope, &data, watch)?;
             outcome.stops.push(files);
         }
-        let result = result.map_err(|why| append_log_tail(&why, &directory.join("log")));
-        outcome.steps.push(result);
+        outcome.steps.push(result.map_err(|why| format!("{why:#}")));
         if outcome.steps[index].is_err() {
+            outcome.log = log::tail(&directory.join("log"), LOG_LINES).unwrap_or_default();
             break;
         }
     }
@@ -443,13 +443,4 @@ async fn stop(child: &mut Child, limit: Millis) -> anyhow::Result<()> {
     let exited = timeout(limit.as_duration(), child.wait()).await;
     ensure!(exited.is_ok(), "did not exit within {limit} of SIGTERM");
     Ok(())
-}
-
-/// Appends the last lines of the log at `path` to an error message.
-fn append_log_tail(why: &anyhow::Error, path: &Path) -> String {
-    let lines = log::tail(path, LOG_LINES).unwrap_or_default();
-    match aegis_updates_model::base::text::quote_log(&lines) {
-        Some(log) => format!("{why:#}; {log}"),
-        None => format!("{why:#}"),
-    }
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use aegis_updates_host_os::{proc, run_blocking};
+use aegis_updates_host_os::{excerpts, proc, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::task::DataTask;
@@ -44,10 +44,27 @@ impl Session<'_> {
                 timing,
                 ..job
             };
-            outcome = self.site.helper.run(Job::Trial(Box::new(job))).await?;
+            outcome = self.run_job(job, trial).await?;
         }
         if outcome.steps.iter().all(Result::is_ok) {
             outcome.steps.extend(absent);
+        }
+        Ok(outcome)
+    }
+
+    /// Has the helper run the job, and moves the output of a failed binary to the host's excerpts.
+    pub(super) async fn run_job(
+        &self,
+        job: TrialJob,
+        trial: &Trial,
+    ) -> Result<TrialOutcome, DataError> {
+        let mut outcome: TrialOutcome = self.site.helper.run(Job::Trial(Box::new(job))).await?;
+        let log = self.redact(std::mem::take(&mut outcome.log).join("\n"));
+        for (step, binary) in outcome.steps.iter_mut().zip(&trial.binaries) {
+            if let Err(why) = step {
+                let source = format!("the trial of binary {}", binary.short());
+                *why = excerpts::refer(why.as_str(), &source, &log);
+            }
         }
         Ok(outcome)
     }

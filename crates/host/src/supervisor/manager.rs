@@ -11,9 +11,7 @@ use std::sync::Mutex as Memory;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aegis_updates_host_managers::{
-    FAILURE_LOG_LINES, ManagerError, ProcessManager, format_failure,
-};
+use aegis_updates_host_managers::{FAILURE_LOG_LINES, FailureReport, ManagerError, ProcessManager};
 use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::{
     KnownDigest, MutexExt as _, ProcessIdentity, files, proc, run_blocking,
@@ -166,20 +164,25 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
-    fn describe_failure(&self) -> BoxFuture<'_, Option<String>> {
+    fn describe_failure(&self) -> BoxFuture<'_, FailureReport> {
         Box::pin(async move {
-            let status = self.status().await.ok()?;
+            let Ok(status) = self.status().await else {
+                return FailureReport::default();
+            };
             // If the supervisor could not start the database, its log has nothing to add.
             if status.problem.is_some() && status.database.is_none() {
-                return status.problem;
+                return FailureReport {
+                    causes: Vec::from_iter(status.problem),
+                    log: Vec::new(),
+                };
             }
-            let crash = status.last_exit.filter(|exit| !exit.stop_requested)?;
+            let Some(crash) = status.last_exit.filter(|exit| !exit.stop_requested) else {
+                return FailureReport::default();
+            };
             let code = crash.code.map(|code| format!("exit status {code}"));
             let last_exit = code.or(crash.signal.map(|signal| format!("signal {signal}")));
-            format_failure(
-                last_exit,
-                &self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default(),
-            )
+            let log = self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default();
+            FailureReport::new(last_exit, log)
         })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! # Logs in failure messages
 //!
-//! A failure is one string, which other messages embed. It quotes the database's log like this:
+//! New failures quote no log. Those that earlier releases stored quote it like this:
 //!
 //! ```text
 //! n1 failed: exit status 1; last log lines: «FIRST LINE | SECOND LINE»; more of the cause
@@ -77,29 +77,12 @@ pub fn format_names(names: &[impl std::borrow::Borrow<str>]) -> String {
 pub(crate) const LOG_START: &str = "last log lines: «";
 pub(crate) const LOG_END: char = '»';
 pub(crate) const LOG_SEPARATOR: &str = " | ";
-/// The number of characters kept of each quoted log line.
-const LOG_LINE_MAX: usize = 160;
 
 /// Removes terminal escape sequences, such as colour codes, and ASCII control characters other than
 /// whitespace. Each line is handled separately, so an unterminated sequence hides no later line.
 pub fn plain_text(text: &str) -> String {
     let lines = text.split('\n').map(|line| strip_str(line).to_string());
     Vec::from_iter(lines).join("\n")
-}
-
-/// Quotes log lines for a failure message. Returns `None` if all are blank.
-pub fn quote_log(lines: &[String]) -> Option<String> {
-    let printable = |line: &String| {
-        let plain = plain_text(line).replace(char::is_control, " ");
-        let plain = plain.replace(LOG_END, ">").replace(" |", " ¦");
-        plain.trim().chars().take(LOG_LINE_MAX).collect::<String>()
-    };
-    let lines: Vec<String> = lines
-        .iter()
-        .map(printable)
-        .filter(|line| !line.is_empty())
-        .collect();
-    (!lines.is_empty()).then(|| format!("{LOG_START}{}{LOG_END}", lines.join(LOG_SEPARATOR)))
 }
 
 #[cfg(test)]
@@ -124,12 +107,11 @@ mod tests {
 
     #[test]
     fn embedded_log_is_split_from_its_cause() {
-        let log = quote_log(&["a | b»; c |", " ", "d"].map(str::to_owned)).unwrap();
+        let log = "last log lines: «a ¦ b>; c ¦ | d»";
         let message = format!("n1 exited; {log}; n2 exited; {log} (for 2s)");
         let (cause, lines) = split_log(&message);
         assert_eq!(cause, "n1 exited; n2 exited (for 2s)");
         assert_eq!(lines, ["a ¦ b>; c ¦", "d"]);
         assert_eq!(split_log("exited; last log lines: «cu").1, ["cu"]);
-        assert_eq!(quote_log(&[String::new()]), None);
     }
 }

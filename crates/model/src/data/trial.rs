@@ -39,6 +39,9 @@ pub struct TrialOutcome {
     pub stops: Vec<OtherFiles>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<RestartTimes>,
+    /// The last output of the binary that failed. The host removes it before any decision.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub log: Vec<String>,
 }
 
 /// The export of one model into a copy of its own.

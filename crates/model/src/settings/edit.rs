@@ -6,7 +6,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::mask::{describe_argument_change, mask_arguments, mask_values};
-use crate::released_text::split_log;
 
 /// The name of the arguments in a list of changed keys, as in an ecosystem file.
 const ARGUMENTS_KEY: &str = "args";
@@ -99,7 +98,7 @@ impl Edit {
         (!parts.is_empty()).then(|| parts.join(" and "))
     }
 
-    /// Removes the new values from the database's log, if the text quotes it.
+    /// Removes the new values from the database's output.
     pub fn redact(&self, text: &str) -> String {
         let arguments = self.arguments.as_deref().unwrap_or_default();
         let masked = arguments.iter().zip(mask_arguments(arguments));
@@ -110,13 +109,7 @@ impl Edit {
                 joined.map_or(word.as_str(), |(_, value)| value)
             });
         let values = self.variables.values().flatten().map(String::as_str);
-        let values: Vec<&str> = secrets.chain(values).collect();
-        split_log(text)
-            .1
-            .into_iter()
-            .fold(text.to_owned(), |text, line| {
-                text.replace(line, &mask_values(line, values.iter().copied()))
-            })
+        mask_values(text, secrets.chain(values))
     }
 }
 
@@ -261,10 +254,9 @@ mod tests {
             edit.describe(&before).unwrap(),
             "with the additional arguments `--token (hidden)` and with a new value for `NEW` and without `OLD`"
         );
-        let quote = |line: &str| crate::base::text::quote_log(&[line.to_owned()]).unwrap();
         assert_eq!(
-            edit.redact(&quote("bad 'sesame', hushed")),
-            quote("bad '(hidden)', (hidden)")
+            edit.redact("bad 'sesame', hushed"),
+            "bad '(hidden)', (hidden)"
         );
     }
 }

@@ -206,7 +206,7 @@ pub struct ManagerStatus {
     /// A problem that needs an operator's attention, even if the database is healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
-    /// Why the database is down: its exit status and last log lines, if known.
+    /// Why the database is down: its exit status, if known.
     #[serde(default)]
     pub failure: Option<String>,
     /// Tells an operator how to read the database's log.

@@ -11,7 +11,6 @@ use aegis_updates_model::fleet::intent::{Goal, Intent, PermitKind};
 use aegis_updates_model::fleet::observation::{IntentResult, Rejoin, Report};
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_model::released_text::split_log;
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
@@ -333,12 +332,8 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
         .failure
         .clone()
         .filter(|_| class == Class::HealthGateFailed);
-    let is_quoted = cause
-        .iter()
-        .chain([&detail])
-        .any(|it| !split_log(it).1.is_empty());
-    let hint = (!is_quoted && !manager.log_hint.is_empty())
-        .then(|| format!("database log: {}", manager.log_hint));
+    let hint =
+        (!manager.log_hint.is_empty()).then(|| format!("database log: {}", manager.log_hint));
     let fallback = will_fall_back(context, class)
         .then(|| "the host will try to reinstall the binary that worked".to_owned());
     let parts: Vec<String> = [Some(detail), fallback, cause, hint]

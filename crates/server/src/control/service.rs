@@ -12,6 +12,7 @@ use std::time::Duration;
 use aegis_updates_api::member::{
     Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
 };
+use aegis_updates_api::nodes::DatabaseLog;
 use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::commands::Command;
@@ -190,7 +191,7 @@ pub trait HostService {
         &self,
         member: MemberId,
         lines: usize,
-    ) -> BoxFuture<'_, anyhow::Result<Vec<String>>>;
+    ) -> BoxFuture<'_, anyhow::Result<DatabaseLog>>;
 
     /// Lists the data-directory copies on a member's host.
     fn copies(&self, member: MemberId) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>>;

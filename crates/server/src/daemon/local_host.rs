@@ -11,6 +11,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use aegis_updates_api::nodes::{DatabaseLog, Excerpt};
+use aegis_updates_api::timestamp::rfc3339;
 use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::{
     Catalog, DataPreview, Executor, Forecaster, HostPaths, Neighbors, OFFSET_PAST_END, Piece,
@@ -19,7 +21,7 @@ use aegis_updates_host::{
 };
 use aegis_updates_host_database::{Adapter, Peer};
 use aegis_updates_host_managers::ProcessManager;
-use aegis_updates_host_os::{files, free_space, proc, run_blocking};
+use aegis_updates_host_os::{excerpts, files, free_space, proc, run_blocking};
 use aegis_updates_host_release::{
     BinaryError, Client, InspectRequest, InspectionFinding, Inspector, MetadataSource, TrustError,
     Upload, VerifiedRepository, published_digest, release_dirs, require_writable,
@@ -320,12 +322,29 @@ impl LocalHost for DaemonHost {
         })
     }
 
-    fn database_log(&self, lines: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
+    fn database_log(&self, lines: usize) -> BoxFuture<'_, anyhow::Result<DatabaseLog>> {
         let connect = self.process_manager.clone();
         Box::pin(async move {
-            let manager = run_blocking(move || connect()).await?;
-            let log = manager.log_tail(lines).await?;
-            Ok(log.iter().map(|line| plain_text(line)).collect())
+            let read = async {
+                let manager = run_blocking(move || connect()).await?;
+                anyhow::Ok(manager.log_tail(lines).await?)
+            };
+            let log = read.await;
+            let excerpts = Vec::from_iter(excerpts::list().into_iter().map(|it| Excerpt {
+                source: it.source,
+                recorded_at: rfc3339(it.unix_ms),
+                lines: it.lines,
+            }));
+            let (log, problem) = match log {
+                Ok(log) => (log, None),
+                Err(why) if excerpts.is_empty() => return Err(why),
+                Err(why) => (Vec::new(), Some(format!("{why:#}"))),
+            };
+            Ok(DatabaseLog {
+                lines: log.iter().map(|line| plain_text(line)).collect(),
+                problem,
+                excerpts,
+            })
         })
     }
 

@@ -306,17 +306,22 @@ function rehearsalResult(plan, node, reported) {
 }
 
 /**
- * Reads the database's last log lines. A failure is shown in their place, because the other details
- * are most useful when the host is unreachable.
+ * Reads the database's last log lines, and the output of recent failures. An error is shown in their
+ * place, because the other details are most useful when the host is unreachable.
  * @param {string} name
- * @returns {Promise<Node>}
+ * @returns {Promise<Node[]>}
  */
 async function nodeLog(name) {
   try {
-    const { lines } = await ask("GET", `/nodes/${name}/logs?limit=${NODE_LOG_LINES}`);
-    return lines.length ? element("pre", {}, lines.join("\n")) : line("The log is empty.", "faint");
+    const { lines, problem, excerpts } = await ask("GET", `/nodes/${name}/logs?limit=${NODE_LOG_LINES}`);
+    const log = lines.length ? element("pre", {}, lines.join("\n")) : line(problem ?? "The log is empty.", "faint");
+    const show = (/** @type {{source: string, recorded_at: ?string, lines: string[]}} */ it) => [
+      element("h3", {}, `Output of ${it.source}, at ${it.recorded_at}`),
+      element("pre", {}, it.lines.join("\n")),
+    ];
+    return [log, ...excerpts.flatMap(show)];
   } catch (error) {
-    return line(`Failed to read the log of ${name}: ${error.message}`, "faint");
+    return [line(`Failed to read the log of ${name}: ${error.message}`, "faint")];
   }
 }
 
@@ -352,7 +357,7 @@ async function nodeView(name) {
     ["Last update", plan && element("span", {}, link(`${plan.id}: ${planTitle(plan)}`, `#${plan.id}`), " ", statusBadge(plan))],
     ["Rehearsal", plan ? rehearsalResult(plan, progress, node.remarks.rehearsal) : "No recent update"],
   ]);
-  const log = canOperate() ? [element("h3", {}, "Last log lines"), await nodeLog(name)] : [];
+  const log = canOperate() ? [element("h3", {}, "Last log lines"), ...(await nodeLog(name))] : [];
   return [element("h2", {}, `Node ${name}`), details, ...log];
 }
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 use aegis_updates_api::member::{
     Consistency, HostView, Identity, Order, Preview, RaftStatus, StateRead,
 };
+use aegis_updates_api::nodes::{DatabaseLog, Excerpt};
 use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::apply::apply;
@@ -367,8 +368,19 @@ impl HostService for InMemoryService {
         ready(BTreeMap::new()).boxed()
     }
 
-    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
-        ready(Ok(vec!["listening".to_owned()])).boxed()
+    fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, anyhow::Result<DatabaseLog>> {
+        let lines = vec!["listening".to_owned()];
+        let excerpt = Excerpt {
+            source: "the database".to_owned(),
+            recorded_at: None,
+            lines: lines.clone(),
+        };
+        let log = DatabaseLog {
+            lines,
+            problem: None,
+            excerpts: vec![excerpt],
+        };
+        ready(Ok(log)).boxed()
     }
 
     fn copies(&self, _: MemberId) -> BoxFuture<'_, anyhow::Result<Vec<CopyInfo>>> {

@@ -24,7 +24,7 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aegis_updates_host_os::is_local_address;
+use aegis_updates_host_os::{excerpts, is_local_address};
 use aegis_updates_http_client::TlsTrust;
 use aegis_updates_model::base::address::{host_of, port_of};
 use aegis_updates_model::base::limits::DATABASE_BACKUP_MAX;
@@ -343,12 +343,16 @@ impl Aegis {
     /// Creates a backup under `backups/` in the data directory and returns its ID. The backup is
     /// encrypted if the server has a key, and otherwise unencrypted, like the data itself.
     pub async fn back_up(&self) -> Result<String, Error> {
-        match self.request_backup(true).await {
+        let result = match self.request_backup(true).await {
             Err(Error::Rejected { message, .. }) if message.contains(NO_ENCRYPTION_KEY_MESSAGE) => {
                 self.request_backup(false).await
             }
             result => result,
+        };
+        if let Err(Error::Rejected { url, message }) = &result {
+            excerpts::keep(url, message);
         }
+        result
     }
 
     async fn request_backup(&self, encrypt: bool) -> Result<String, Error> {

@@ -4,7 +4,9 @@ use std::process::Stdio;
 use std::time::Duration;
 use std::{fmt, io};
 
-use aegis_updates_host_os::{Owner, ResourceLimits, kill_group, set_new_session, spawn_session};
+use aegis_updates_host_os::{
+    Owner, ResourceLimits, excerpts, kill_group, set_new_session, spawn_session,
+};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::process::Command;
 use tokio::time::timeout;
@@ -76,14 +78,19 @@ impl CommandRunner {
         if status.success() {
             return Ok(Output::new(origin, None, &stdout, self.secrets()));
         }
-        let quote = quote(&last_lines(&stdout, &stderr), &self.secrets());
+        let output = quote(&last_lines(&stdout, &stderr), &self.secrets());
         Err(match status.code() {
             // A wrapper or the dynamic loader could not start the program.
-            Some(126 | 127) => Error::CommandNotRun { origin, why: quote },
+            Some(126 | 127) => Error::CommandNotRun {
+                why: excerpts::refer(status, &origin, &output),
+                origin,
+            },
             _ => Error::CommandFailed {
+                quote: excerpts::keep(&origin, &output)
+                    .unwrap_or_default()
+                    .to_owned(),
                 origin,
                 status,
-                quote,
                 is_refusal: reports_refusal(&stderr) || reports_refusal(&stdout),
             },
         })

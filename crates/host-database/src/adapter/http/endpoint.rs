@@ -177,7 +177,7 @@ impl Endpoint {
     pub(super) fn check(&self, output: &Output) -> Result<(), Error> {
         let url = output.origin.clone();
         if let Some(status) = output.status.filter(|it| !self.statuses.contains(it)) {
-            let quote = output.quote_at("");
+            let quote = output.keep();
             return Err(Error::UnexpectedStatus { url, status, quote });
         }
         let Some(condition) = &self.condition else {
@@ -190,6 +190,8 @@ impl Endpoint {
                 let mut found = output.quote_at(pointer);
                 if found.is_empty() {
                     found.push_str("nothing");
+                } else if pointer.is_empty() {
+                    found = format!("an unexpected text; {}", output.keep());
                 }
                 if !pointer.is_empty() {
                     found = format!("{found} at {pointer}");

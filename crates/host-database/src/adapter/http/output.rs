@@ -1,5 +1,6 @@
 //! The body of an HTTP response or the output of a command, parsed for conditions.
 
+use aegis_updates_host_os::excerpts;
 use aegis_updates_model::base::text::plain_text;
 use serde_json::{Map, Value};
 
@@ -57,10 +58,16 @@ impl Output {
         quote(&text, &self.secrets)
     }
 
+    /// Keeps the output on this host, and returns a pointer to it. It is empty if the output is.
+    pub(crate) fn keep(&self) -> String {
+        let pointer = excerpts::keep(&self.origin, &self.quote_at(""));
+        pointer.unwrap_or_default().to_owned()
+    }
+
     pub(crate) fn invalid(&self, why: impl std::fmt::Display) -> Error {
         Error::InvalidResponse {
             url: self.origin.clone(),
-            why: format!("{why:#} in `{}`", self.quote_at("")),
+            why: excerpts::refer(format!("{why:#}"), &self.origin, &self.quote_at("")),
         }
     }
 }

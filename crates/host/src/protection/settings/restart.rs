@@ -102,7 +102,7 @@ impl StartSettings {
         staged.next.suspicion().filter(|_| !is_undone)
     }
 
-    /// Removes the values of the newest edit from a text that may quote the database's log.
+    /// Removes the values of the newest edit from the database's output.
     pub(crate) fn redact(&self, text: &str) -> String {
         let state = self.state_file.published();
         let staged = state.as_ref().and_then(|it| it.settings.as_ref());

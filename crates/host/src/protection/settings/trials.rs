@@ -7,7 +7,7 @@ use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::layout::Storage;
 use aegis_updates_model::data::reasons::{Action, Objection};
 use aegis_updates_model::data::task::DataTask;
-use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
+use aegis_updates_model::data::trial::{Files, Trial};
 use aegis_updates_node::data::host::DataHost as _;
 use aegis_updates_node::edit_phase::{Direction, EditPhase};
 use aegis_updates_node::host_machine::Failure;
@@ -15,7 +15,6 @@ use aegis_updates_node::host_machine::Failure;
 use super::messages::Note;
 use super::next::is_same_directory;
 use super::{NextStart, Source};
-use crate::helper::Job;
 use crate::helper::file_jobs::Location;
 use crate::helper::sandbox::EMPTY_DATA_DIR;
 use crate::helper::trial::Step;
@@ -91,6 +90,14 @@ impl Session<'_> {
         Some(next).filter(|it| !task.is_rollback && !it.edit.is_empty())
     }
 
+    /// Removes the values of the staged edit from a binary's output.
+    pub(in crate::protection) fn redact(&self, output: String) -> String {
+        match &self.state.settings {
+            Some(staged) => staged.next.edit.redact(&output),
+            None => output,
+        }
+    }
+
     /// Adds the edit to a refusal that it may have caused.
     pub(in crate::protection) fn explain(&self, task: &DataTask, objection: Objection) -> Failure {
         let is_from_trial = match &objection {
@@ -134,7 +141,7 @@ impl Session<'_> {
             Ok(failure) => failure.map(|detail| Note::OldBinaryFails { detail, advice }),
             Err(why) => Some(Note::OldBinaryNotTried(why)),
         };
-        Ok(note.map(|it| self.protector.settings.redact(&it.to_string())))
+        Ok(note.map(|it| it.to_string()))
     }
 
     /// Starts a binary in the sandbox, and returns how it failed, if it did.
@@ -155,7 +162,7 @@ impl Session<'_> {
         let trial = Trial::new(&Files::Live, &[binary]);
         let steps = vec![Step { release, launch }];
         let job = self.trial_job(task, &trial, location, steps).await?;
-        let outcome: TrialOutcome = self.site.helper.run(Job::Trial(Box::new(job))).await?;
+        let outcome = self.run_job(job, &trial).await?;
         Ok(outcome.reading().err().map(str::to_owned))
     }
 }

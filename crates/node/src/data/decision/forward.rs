@@ -107,10 +107,9 @@ mod tests {
         };
         while let Err(Stop::Ask(Question::Trial(trial))) = propose(&facts) {
             let outcome = TrialOutcome {
-                times: None,
                 steps: vec![Ok(Reading::default()); trial.binaries.len()],
                 torn: ["keys".to_owned()].into(),
-                stops: Vec::new(),
+                ..TrialOutcome::default()
             };
             facts.answers.trials.insert(trial, Ok(outcome));
         }

@@ -24,6 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use aegis_updates_api::member::Identity;
+use aegis_updates_api::nodes::DatabaseLog;
 use aegis_updates_cluster::snapshots::Signed;
 use aegis_updates_cluster::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::Piece;
@@ -147,8 +148,8 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(None))
     }
 
-    /// Returns the last lines of the database's log.
-    fn database_log(&self, _lines: usize) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
+    /// Returns the last lines of the database's log, and the output of recent failures.
+    fn database_log(&self, _lines: usize) -> BoxFuture<'_, anyhow::Result<DatabaseLog>> {
         Box::pin(ready(Err(anyhow!("this host has no database log"))))
     }
 

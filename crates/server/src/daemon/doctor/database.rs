@@ -4,7 +4,7 @@ use std::path::Path;
 
 use aegis_updates_host_database::{Adapter, http as adapter};
 use aegis_updates_host_managers::{DetectedManager, detect_manager};
-use aegis_updates_host_os::program_error;
+use aegis_updates_host_os::{excerpts, program_error};
 
 use crate::config::Config;
 use crate::config::database::Manager;
@@ -35,10 +35,17 @@ pub(super) fn check_programs(config: &Config) -> Option<String> {
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 
-/// Runs every read-only probe on this host's database, or on the one at `remote`.
+/// Runs every read-only probe on this host's database, or on the one at `remote`. `doctor` has
+/// the daemon's credentials and prints only to its caller, so it quotes the output.
 pub(super) async fn check_probes(http: &adapter::Http, remote: Option<&str>) -> Option<String> {
     let problems = http.diagnose(remote).await.into_iter();
-    let problems: Vec<String> = problems.map(|(key, why)| format!("{key}: {why}")).collect();
+    let mut problems: Vec<String> = problems.map(|(key, why)| format!("{key}: {why}")).collect();
+    let mut outputs = excerpts::list();
+    outputs.retain(|output| problems.iter().any(|it| it.contains(&output.source)));
+    for output in outputs {
+        let text = output.lines.join(" ");
+        problems.push(format!("the output of {} was: {text}", output.source));
+    }
     (!problems.is_empty()).then(|| problems.join("; "))
 }
 

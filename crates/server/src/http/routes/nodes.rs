@@ -66,8 +66,8 @@ async fn show(call: Call) -> Result<NodeResponse, Problem> {
     })
 }
 
-/// Returns the end of a node's database log. Viewers may not read it, because a database can log
-/// sensitive data. It needs no quorum.
+/// Returns the end of a node's database log, and the output of its recent failures. Viewers may not
+/// read them, because they can contain records. It needs no quorum.
 async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
     let (name, limit, core) = (call.node()?, call.query.limit()?, &call.api.core);
     let member = core
@@ -76,15 +76,13 @@ async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
         .state
         .node(&name)?
         .member;
-    let lines = core.database_log(member, limit).await;
+    let log = core.database_log(member, limit).await;
     let read_error = |why| {
         Kind::NoLog.problem(format!(
             "failed to read the database log of {name}: {why:#}"
         ))
     };
-    Ok(DatabaseLog {
-        lines: lines.map_err(read_error)?,
-    })
+    log.map_err(read_error)
 }
 
 /// Lists the node's data-directory copies. It needs no quorum.

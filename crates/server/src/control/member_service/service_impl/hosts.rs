@@ -7,6 +7,7 @@ use std::future::ready;
 use std::time::Duration;
 
 use aegis_updates_api::member::{HostView, OtherVersion};
+use aegis_updates_api::nodes::DatabaseLog;
 use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::ids::{MemberId, NodeName};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo};
@@ -63,7 +64,7 @@ impl MemberService {
         }
     }
 
-    pub(crate) async fn local_database_log(&self, lines: usize) -> anyhow::Result<Vec<String>> {
+    pub(crate) async fn local_database_log(&self, lines: usize) -> anyhow::Result<DatabaseLog> {
         self.local_host.database_log(lines).await
     }
 
@@ -120,7 +121,7 @@ impl HostService for MemberService {
         &self,
         member: MemberId,
         lines: usize,
-    ) -> BoxFuture<'_, anyhow::Result<Vec<String>>> {
+    ) -> BoxFuture<'_, anyhow::Result<DatabaseLog>> {
         Box::pin(async move {
             if member == self.replica.me() {
                 return self.local_database_log(lines).await;
