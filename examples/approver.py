@@ -16,11 +16,14 @@ import time
 from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError
+from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
 if len(sys.argv) != 5:
     sys.exit(__doc__)
 endpoint, token, key, tested = sys.argv[1:]
+if urlsplit(endpoint).scheme != "https" and urlsplit(endpoint).hostname not in ("localhost", "127.0.0.1", "::1"):
+    sys.exit(f"{endpoint} would get the token unencrypted; use https://")
 secret = Path(token).read_text().strip()
 if len(secret.split()) != 1:
     sys.exit(f"{token} holds no token")

@@ -4,11 +4,13 @@ Usage: python3 vault.py save|restore URL FILE
 
 `save` writes the secrets to FILE in plain text. `restore` waits for the node, writes the secrets that
 it lacks, and deletes FILE. If Aegis has users, export AEGIS_ADMIN_USERNAME and AEGIS_ADMIN_PASSWORD.
-Run it on the node's own host, because it does not verify a TLS certificate.
+A node on another host needs an https:// URL and a valid certificate. SSL_CERT_FILE names your own CA.
 """
 
+import ipaddress
 import json
 import os
+import socket
 import ssl
 import sys
 import time
@@ -22,11 +24,30 @@ SECRETS = "/api/v1/vault/secrets"
 START_SECONDS = 300
 
 
+def is_own_host(host: str) -> bool:
+    """Returns whether every address of `host` belongs to this machine. Sends no packet to it."""
+    for family, kind, _, _, address in socket.getaddrinfo(host, 0, type=socket.SOCK_DGRAM):
+        try:
+            with socket.socket(family, kind) as probe:
+                probe.bind(address)
+                # With `ip_nonlocal_bind`, only this call fails for another host's IPv4 address.
+                probe.connect(probe.getsockname())
+        except OSError:
+            # `localhost` can also name ::1 on a host without IPv6.
+            if not ipaddress.ip_address(address[0]).is_loopback:
+                return False
+    return True
+
+
 class Node:
     def __init__(self, url: str) -> None:
         context = ssl.create_default_context()
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
+        parts = urllib.parse.urlsplit(url)
+        if is_own_host(parts.hostname or ""):
+            context.check_hostname = False
+            context.verify_mode = ssl.CERT_NONE
+        elif parts.scheme != "https":
+            sys.exit(f"{url} would get the secrets unencrypted. Run this on the node's own host.")
         self.url = url.rstrip("/")
         self.headers = {"Content-Type": "application/json"}
         self.opener = urllib.request.build_opener(

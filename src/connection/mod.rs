@@ -54,12 +54,12 @@ impl Connection {
     ///
     /// `token` comes from `aegis-updates token create`, and its role limits the calls that succeed.
     /// `ca_pem` is the CA certificate to trust for HTTPS instead of the system's trust store.
-    /// An `http://` URL sends the token unencrypted.
+    /// An `http://` URL must have a loopback address, because it sends the token unencrypted.
     ///
     /// # Errors
     ///
-    /// Returns `malformed_connection` if `url` is not an HTTP or HTTPS URL, if the token is empty or
-    /// has invalid characters, or if the certificate is invalid or comes with an `http://` URL.
+    /// Returns `malformed_connection` if `url` is neither HTTPS nor HTTP on loopback, if the token is
+    /// empty or has invalid characters, or if the certificate is invalid or comes with an `http://` URL.
     pub fn member(url: &str, token: &str, ca_pem: Option<&[u8]>) -> Result<Self, Error> {
         Self::members([url], token, ca_pem)
     }

@@ -50,7 +50,13 @@ fn connection_rejects_bad_arguments_and_hides_its_token() {
     let error = Connection::member(url, "secret", Some(b"any".as_slice())).unwrap_err();
     assert!(error.detail.contains("unencrypted"), "{error}");
     Connection::member("http://[::1]/", "secret", None).unwrap();
-    let connection = Connection::member(url, "secret\n", None).unwrap();
+    // One unencrypted member is enough, because a request can fail over to it.
+    for urls in [&[url][..], &["http://localhost:7460", url][..]] {
+        let error = Connection::members(urls, "secret", None).unwrap_err();
+        assert_eq!(error.code, "malformed_connection");
+        assert!(error.detail.contains("token unencrypted to"), "{error}");
+    }
+    let connection = Connection::member("http://localhost:7460", "secret\n", None).unwrap();
     assert!(!format!("{connection:?}").contains("secret"));
 }
 

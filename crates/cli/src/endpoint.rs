@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use aegis_updates_api::client::{Client, ClientSettings, Endpoint};
 use aegis_updates_host_os::{files, text};
+use aegis_updates_model::base::address::is_unencrypted_remote;
 use anyhow::Context as _;
 use reqwest::Url;
 use serde::Deserialize;
@@ -101,10 +102,11 @@ fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure
     let Some(path) = &context.token_file else {
         return Ok(None);
     };
+    // The client refuses any token for an unencrypted remote endpoint, so this advice would not help.
     if let Some(other) = globals
         .endpoint
         .iter()
-        .find(|it| !context.may_send_token(it))
+        .find(|it| !context.may_send_token(it) && !is_unencrypted_remote(it))
     {
         return Err(Failure::usage(format!(
             "{other} is not an endpoint of the context, so the context's token is not sent to it over \

@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::{TlsTrust, TrustedCertificates};
+use aegis_updates_model::base::address::{is_unencrypted_remote, redact_url};
 use clap::ValueEnum as _;
 use reqwest::{Method, Response};
 use serde::Serialize;
@@ -62,6 +63,7 @@ pub enum Endpoint {
 #[derive(Clone, Default)]
 pub struct ClientSettings {
     pub endpoints: Vec<Endpoint>,
+    /// Needs HTTPS, loopback or a control socket for every endpoint.
     pub token: Option<String>,
     /// The CA certificate to trust for HTTPS, in PEM format. Defaults to the system's trust store.
     pub authority: Option<Vec<u8>>,
@@ -127,6 +129,9 @@ pub enum Error {
 
 impl Client {
     pub fn new(settings: ClientSettings) -> Result<Self, Error> {
+        if settings.token.is_some() {
+            settings.endpoints.iter().try_for_each(require_private)?;
+        }
         let members: Result<Vec<_>, _> = settings
             .endpoints
             .iter()
@@ -541,6 +546,20 @@ fn no_endpoint_error() -> Error {
         tried: Vec::new(),
         cause: UnreachableCause::Other,
         why: "no endpoint is configured".to_owned(),
+    }
+}
+
+/// Fails if a token would reach `endpoint` unencrypted over the network.
+fn require_private(endpoint: &Endpoint) -> Result<(), Error> {
+    match endpoint {
+        Endpoint::Url(url) if is_unencrypted_remote(url) => Err(Error::Setting {
+            what: format!(
+                "refused to send the token unencrypted to {}. Add `[tls]` to that daemon's configuration \
+                 and use https://, or forward a local port to it with SSH and use http://127.0.0.1:PORT",
+                redact_url(url)
+            ),
+        }),
+        _ => Ok(()),
     }
 }
 

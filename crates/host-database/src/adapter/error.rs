@@ -48,6 +48,11 @@ pub enum Error {
         "{url} rejected the login with HTTP status {status}; check the configured database credentials"
     )]
     LoginRefused { url: String, status: u16 },
+    /// A peer has refused an anonymous request.
+    #[error(
+        "{url} needs a login, which is not sent to another host over plain HTTP; use https:// or a `command` in [database.http]"
+    )]
+    LoginWithheld { url: String },
     #[error("the database credentials file {} {why}", .path.display())]
     Credentials { path: PathBuf, why: String },
     #[error("the setting `{setting}` {why}")]

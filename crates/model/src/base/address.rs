@@ -1,7 +1,7 @@
 //! Helpers for URLs and `host:port` addresses: redacting secrets for display, and extracting the
 //! host and the port.
 
-use url::Url;
+use url::{Host, Url};
 
 /// Returns `url` in a form that is safe to display. Credentials are removed and the query is
 /// replaced with `?…`, because a signed link grants access just as a password does.
@@ -56,6 +56,22 @@ pub fn redact_urls(text: &str) -> String {
         redacted += after;
     }
     redacted
+}
+
+/// Whether a request to `url` may cross the network unencrypted, so that it must carry no password or
+/// token. Names are not resolved, so only `localhost` counts as this host.
+pub fn is_unencrypted_remote(url: &str) -> bool {
+    let Ok(url) = Url::parse(url) else {
+        return false;
+    };
+    // A connection to the unspecified address also stays on this host.
+    let is_local = match url.host() {
+        Some(Host::Domain(name)) => name == "localhost",
+        Some(Host::Ipv4(ip)) => ip.is_loopback() || ip.is_unspecified(),
+        Some(Host::Ipv6(ip)) => ip.to_canonical().is_loopback() || ip.is_unspecified(),
+        None => false,
+    };
+    url.scheme() == "http" && !is_local
 }
 
 /// Extracts `host:port` from a URL such as `http://host:port/`. The scheme and port are optional.
@@ -113,6 +129,25 @@ mod tests {
         ] {
             assert_eq!(host_of(address), host);
             assert_eq!(port_of(address), port, "{address}");
+        }
+    }
+
+    #[test]
+    fn only_plain_http_beyond_loopback_is_unencrypted_remote() {
+        for (url, expected) in [
+            ("http://192.0.2.1:7460", true),
+            ("HTTP://db1", true),
+            ("http://[2001:db8::1]", true),
+            ("http://localhost.example.com", true),
+            ("http://127.0.0.1@db1", true),
+            ("https://db1:7460", false),
+            ("http://LOCALHOST:7460/", false),
+            ("http://127.0.1.7:7460", false),
+            ("http://0.0.0.0:7460", false),
+            ("http://[::1]:7460", false),
+            ("http://[::ffff:127.0.0.1]", false),
+        ] {
+            assert_eq!(is_unencrypted_remote(url), expected, "{url}");
         }
     }
 

@@ -10,6 +10,7 @@ mod endpoint;
 mod group;
 pub(crate) mod handover;
 mod output;
+mod peer_login;
 mod probe;
 mod responses;
 mod restart_guard;
@@ -58,7 +59,7 @@ pub struct Connection {
     pub ca_copy: Option<PathBuf>,
     /// The name in the certificate, if it differs from the host in the URLs.
     pub tls_name: Option<String>,
-    /// Sent with HTTP Basic authentication.
+    /// Sent with HTTP Basic authentication, but to another host only over TLS.
     pub credentials: Option<Credentials>,
     /// The file from which `credentials` is read again before each request.
     pub credentials_file: Option<PathBuf>,

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::access::Call;
 use super::output::Output;
+use super::peer_login::would_expose_login;
 use super::{CommandRunner, Endpoint, Http};
 use crate::adapter::aegis::Credentials;
 use crate::adapter::ca_file::Server;
@@ -67,6 +68,9 @@ impl Http {
         }
         let endpoint = &remote.map_or_else(|| endpoint.clone(), |address| endpoint.at(address));
         let call = Call { endpoint, ..call };
+        if would_expose_login(call) {
+            return Box::pin(self.request_anonymously(endpoint, deadline)).await;
+        }
         let tls_name = self.connection.tls_name.as_deref();
         let result = self.request(call, tls_name, deadline).await;
         // A peer's certificate may name that peer's own host instead.
@@ -96,7 +100,7 @@ impl Http {
         result.inspect_err(|error| access.reload_system_trust(error))
     }
 
-    async fn send(
+    pub(super) async fn send(
         client: &Client,
         endpoint: &Endpoint,
         login: Option<Credentials>,
@@ -127,6 +131,6 @@ impl Http {
     }
 }
 
-fn time_until(deadline: Instant) -> Duration {
+pub(super) fn time_until(deadline: Instant) -> Duration {
     deadline.saturating_duration_since(Instant::now())
 }
