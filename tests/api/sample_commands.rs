@@ -79,7 +79,8 @@ pub fn operator_commands() -> Vec<Command> {
             }));
         }
         commands.push(Command::CancelPlan(CancelPlan { plan }));
-        commands.push(RestoreBackups { plan }.into());
+        let data = Default::default();
+        commands.push(RestoreBackups { plan, data }.into());
         for nodes in [
             None,
             Some([node_name(2)].into()),

@@ -239,7 +239,10 @@ pub fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     let command = match words[1..] {
         // The caller lets time pass after each command.
         ["watch", _] => return Ok(()),
-        ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
+        ["rollback", id, "--restore"] => Command::RestoreBackups(RestoreBackups {
+            plan: plan(id)?,
+            data: DataPolicy::default(),
+        }),
         ["rollback", id, ref flags @ ..] => Command::RollBackPlan(RollBackPlan {
             plan: plan(id)?,
             nodes: None,

@@ -354,6 +354,18 @@ pub struct DryRunOutcome {
     pub detail: Option<String>,
 }
 
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreRequest {
+    /// Data models that no backup holds, and whose loss does not stop the plan, such as `vault`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub accept_loss: Vec<String>,
+    /// The nodes to which `accept_loss` applies. Defaults to all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Vec<NodeName>>)]
+    pub accept_loss_on: Option<Vec<String>>,
+}
+
 // The database backups that `rollback --restore` would restore.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct Restorable {

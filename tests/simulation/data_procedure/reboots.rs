@@ -130,3 +130,34 @@ fn stop_of_a_node_in_memory_needs_the_consent_of_its_restart() {
         assert_eq!(needed_consent(restart), needed);
     });
 }
+
+#[test]
+fn restore_of_a_backup_carries_the_secrets_or_needs_consent() {
+    for can_export in [true, false] {
+        let config = DataConfig {
+            can_export,
+            ..DataConfig::default()
+        };
+        with_host(config, |host| {
+            put(host, VAULT, 1);
+            put(host, "keys", 1);
+            let target = update_to("new").target;
+            let mut check = |accepted: &[String]| {
+                let policy = DataPolicy::new(accepted, false).unwrap();
+                needed_consent(complete(procedure::check_backup_restore(
+                    host, &policy, target,
+                )))
+            };
+            let needed = check(&[]);
+            assert_eq!(needed, (!can_export).then_some(VAULT).as_slice());
+            assert_eq!(check(&needed), [""; 0]);
+            if can_export {
+                drain(host);
+                complete(procedure::abandon(host)).unwrap();
+                crash(host);
+                verify(host).unwrap();
+                assert_eq!(host.host.data.memory[VAULT], Rows::from([(1, 1)]));
+            }
+        });
+    }
+}

@@ -24,8 +24,8 @@ use crate::nodes::{
 };
 use crate::plans::{
     Approvals, Approve, CreatePlan, Drain, DryRunResponse, EditPlan, Execute, Explanation,
-    PlanNodes, PlanResponse, PlanWriteResponse, Plans, Preview, Restorable, Resume, Revisions,
-    RollBack,
+    PlanNodes, PlanResponse, PlanWriteResponse, Plans, Preview, Restorable, RestoreRequest, Resume,
+    Revisions, RollBack,
 };
 use crate::policies::{
     DiscoveryPolicy, Evaluate, PolicyResponse, SetActivationPolicy, SharingPolicy,
@@ -147,7 +147,7 @@ routes! {
     roll_back_plan_keyed(id) -> PlanWriteResponse =
         post_keyed("/plans/{id}/rollback", body: RollBack; key: Option<String>);
     restorable_backups(id) -> Restorable = get("/plans/{id}/restore");
-    restore_backups(id) -> PlanWriteResponse = post_empty("/plans/{id}/restore");
+    restore_backups(id) -> PlanWriteResponse = post("/plans/{id}/restore", body: RestoreRequest);
     retry_node(id, node) -> PlanWriteResponse = post_empty("/plans/{id}/nodes/{node}/retry");
     skip_node(id, node) -> PlanWriteResponse = post_empty("/plans/{id}/nodes/{node}/skip");
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
-    Execute, PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack,
+    Execute, PlanRef, PlanResponse, PlanWriteResponse, Restorable, RestoreRequest, RollBack,
 };
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
 use aegis_updates_cluster::advice::wait_reasons::{Wait, WaitKind};
@@ -44,7 +44,7 @@ pub struct RollbackArgs {
     /// Cancels the update if it is still running, and works past the point of no return. Each
     /// updated node is stopped, restored from its database backup and started on its previous
     /// release. Every host needs a restore hook (`hooks.restore`).
-    #[arg(long, conflicts_with_all = ["accept_loss", "accept_loss_on", "skip_rehearsal"])]
+    #[arg(long, conflicts_with = "skip_rehearsal")]
     restore: bool,
     #[command(flatten)]
     data: RollbackDataArgs,
@@ -52,7 +52,7 @@ pub struct RollbackArgs {
 
 pub(crate) async fn run(session: &Session, args: RollbackArgs) -> CommandResult {
     if args.restore {
-        restore(session, args.plan).await
+        restore(session, args.plan, args.data).await
     } else {
         rollback(session, args.plan, args.data).await
     }
@@ -243,7 +243,11 @@ async fn quarantine_warnings(session: &Session, plan: &Plan, nodes: &[&str]) -> 
 }
 
 /// Runs `rollback --restore`. An update that is still active is cancelled first.
-async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
+async fn restore(
+    session: &Session,
+    plan_id: Option<String>,
+    data: RollbackDataArgs,
+) -> CommandResult {
     let summary: Summary = session.client.summary().await?;
     let newest = summary.newest_update.as_ref().filter(|_| plan_id.is_none());
     check_unambiguous(&summary, newest)?;
@@ -281,7 +285,12 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
             watch::watch(session, &id, PlanStatus::Cancelled).await?;
         }
     }
-    let created: PlanWriteResponse = session.client.restore_backups(&id).await?;
+    let consent = data.into_rollback_request();
+    let request = RestoreRequest {
+        accept_loss: consent.accept_loss,
+        accept_loss_on: consent.accept_loss_on,
+    };
+    let created: PlanWriteResponse = session.client.restore_backups(&id, &request).await?;
     let plan_id = created.plan.id().to_string();
     if matches!(created.plan, PlanRef::Whole(plan) if plan.status == PlanStatus::Pending) {
         let execute = Execute {

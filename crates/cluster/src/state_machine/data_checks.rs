@@ -28,11 +28,7 @@ const NOTE_CHARS_MAX: usize = 400;
 
 /// Returns the policy for a node's next intent, or `None` if its data is not checked.
 pub(crate) fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<DataPolicy> {
-    // Restoring a database backup discards data on purpose.
-    let policy = plan
-        .data
-        .as_ref()
-        .filter(|_| plan.backup_to_restore(node).is_none())?;
+    let policy = plan.data.as_ref()?;
     Some(match (is_rolling_back, plan.is_manual_rollback) {
         (false, _) => policy.for_node(node),
         // A rollback inherits neither the plan's accepted losses nor its copy to restore.

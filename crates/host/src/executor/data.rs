@@ -28,6 +28,21 @@ impl Executor {
             .map(drop)
     }
 
+    /// Fails if the restore of a database backup needs consent that the plan lacks. The drain repeats
+    /// the check, and handles its other failures.
+    pub(super) async fn check_restore_consent(&self, target: Digest) -> Result<(), Failure> {
+        let Some(protector) = &self.protector else {
+            return Ok(());
+        };
+        if let Ok(aegis) = self.adapter.as_aegis() {
+            aegis.retry_login();
+        }
+        match Box::pin(reboot::check_restore(protector, target)).await {
+            Err(refusal @ Objection::WouldLose { .. }) => Err(refusal.into()),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Runs one step of the data checks. Does nothing if they are disabled.
     pub(super) async fn run_data_effect(
         &self,

@@ -242,6 +242,7 @@ impl Executor {
             Effect::CheckBackup { digest, restore } => {
                 if let Some(backup) = restore {
                     self.check_can_restore(backup).await?;
+                    self.check_restore_consent(*digest).await?;
                 }
                 // Any other rollback can fall back on the start lock, so nothing may block it.
                 if restore.is_some() || self.has_whole_copy(*digest).await {

@@ -366,8 +366,14 @@ impl Protector {
 
     /// Drops the restart in progress, because a database backup is about to replace all data.
     pub(crate) async fn abandon_restart(&self) -> Result<(), Failure> {
-        let abandon = async { procedure::abandon(&mut Session::begin(self).await?).await };
-        abandon.await.map_err(|why| Objection::Failed(why).into())
+        let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
+        let abandoned = procedure::abandon(&mut session).await;
+        abandoned.map_err(Objection::Failed)?;
+        // The backup may replace the files that show which secrets the process held.
+        if let Err(why) = Box::pin(procedure::catch_up(&mut session, true)).await {
+            tracing::warn!(%why, "cannot record the database's exit before the restore");
+        }
+        Ok(())
     }
 
     /// Called every second. Deletes the copies that have expired.

@@ -1,9 +1,11 @@
 //! Prepares a node that an operator has drained for its stop: requires consent for what that would lose,
-//! starts the listener, exports the secrets, and names what a reboot still loses.
+//! starts the listener, exports the secrets, and names what a reboot still loses. The restore of a database
+//! backup needs only the consent and the export.
 
 use std::time::Duration;
 
 use aegis_updates_host_os::is_local_address;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reasons::{Consent, Finding, Objection};
@@ -21,7 +23,7 @@ use super::site::Site;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs the last part of an operator's drain.
+/// Runs the last part of the drain that an operator or a restore has requested.
 pub(crate) async fn prepare(
     protector: &Protector,
     time_limit: Millis,
@@ -30,8 +32,13 @@ pub(crate) async fn prepare(
         aegis.retry_login();
     }
     let intent = protector.site.link.applied().and_then(|it| it.intent);
+    let restore = intent.as_ref().filter(|it| it.backup_to_restore.is_some());
+    let restored = restore.and_then(|it| Some(it.goal.target_binary()?.digest));
     let policy = intent.and_then(|it| it.data_policy).unwrap_or_default();
     let steps = async {
+        if let Some(target) = restored {
+            return Box::pin(prepare_restore(protector, target)).await;
+        }
         let accepted = Box::pin(check_stop(protector, &policy))
             .await
             .map_err(check_failure)?;
@@ -48,6 +55,42 @@ pub(crate) async fn prepare(
     let prepared = timeout(time_limit.as_duration(), steps).await;
     prepared
         .map_err(|_| export_failure(DataError::failed(format!("timed out after {time_limit}"))))?
+}
+
+async fn prepare_restore(protector: &Protector, target: Digest) -> Result<EffectOutput, Failure> {
+    if !may_hold_secrets(&protector.site).await {
+        return Ok(EffectOutput::Nothing);
+    }
+    let mut findings = Box::pin(check_restore(protector, target)).await?;
+    let export =
+        async { procedure::export_for_reboot(&mut Session::begin(protector).await?).await };
+    let notes = Box::pin(export).await.map_err(export_failure)?;
+    // The other notes repeat what has just been accepted.
+    findings.extend(notes.into_iter().filter_map(|note| match note {
+        RebootNote::Exported(export) => Some(Finding::WillCarry(export)),
+        RebootNote::SettingsNotExported(why) => Some(Finding::SettingsNotExported(why)),
+        _ => None,
+    }));
+    Ok(EffectOutput::Data(DataOutcome::from_findings(&findings)))
+}
+
+/// Decides whether the plan may stop the database to restore a backup for `target`. Staging asks this
+/// too, so that a refusal comes before any node is restored.
+pub(crate) async fn check_restore(
+    protector: &Protector,
+    target: Digest,
+) -> Result<Vec<Finding>, Objection> {
+    if !may_hold_secrets(&protector.site).await {
+        return Ok(Vec::new());
+    }
+    let intent = protector.site.link.applied().and_then(|it| it.intent);
+    let policy = intent.and_then(|it| it.data_policy).unwrap_or_default();
+    let mut session = Session::new(protector, protector.state_file.lock().await?);
+    procedure::check_backup_restore(&mut session, &policy, target).await
+}
+
+async fn may_hold_secrets(site: &Site) -> bool {
+    site.adapter.as_aegis().is_ok() && site.adapter.is_countable().await != Some(false)
 }
 
 /// Marks a missing consent as a refusal, which fails even the drain of an unhealthy database.
@@ -71,8 +114,7 @@ pub(crate) async fn check_stop(
     protector: &Protector,
     policy: &DataPolicy,
 ) -> Result<Vec<Finding>, Objection> {
-    let adapter = &protector.site.adapter;
-    if adapter.as_aegis().is_err() || adapter.is_countable().await == Some(false) {
+    if !may_hold_secrets(&protector.site).await {
         return Ok(Vec::new());
     }
     let mut session = Session::new(protector, protector.state_file.lock().await?);
@@ -101,7 +143,7 @@ async fn store_writes(protector: &Protector, policy: &DataPolicy) -> Result<bool
 
 async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     let site = &protector.site;
-    if site.adapter.as_aegis().is_err() || site.adapter.is_countable().await == Some(false) {
+    if !may_hold_secrets(site).await {
         return Ok(EffectOutput::Nothing);
     }
     let mut session = Session::begin(protector).await?;

@@ -47,6 +47,15 @@ pub struct Intent {
     pub data_policy: Option<DataPolicy>,
 }
 
+impl Intent {
+    /// Returns the policy if the host rehearses the restart and compares the data. The restore of a
+    /// database backup replaces the data on purpose, so its policy covers only what the process holds.
+    pub fn checked_policy(&self) -> Option<&DataPolicy> {
+        let policy = self.data_policy.as_ref();
+        policy.filter(|_| self.backup_to_restore.is_none())
+    }
+}
+
 /// What an intent asks the host to do.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Goal {

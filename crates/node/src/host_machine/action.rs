@@ -92,7 +92,8 @@ pub enum Effect {
         #[serde(default)]
         #[serde(rename = "delegates")]
         hands_over_work: bool,
-        /// Instead, export what only the process holds, because an operator is about to stop it.
+        /// Instead, export what only the process holds, because an operator is about to stop it, or a
+        /// database backup is about to replace its files.
         /// Returns `EffectOutput::Data` if the database can hold such data.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         for_reboot: bool,

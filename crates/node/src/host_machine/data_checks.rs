@@ -384,7 +384,7 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         is_downgrade: !is_rollback && current.is_some_and(|it| is_below(&target.version, it)),
         is_irreversible,
         rollback_target,
-        policy: intent.data_policy.clone()?,
+        policy: intent.checked_policy()?.clone(),
         start_timeout: intent.deadlines.verify,
         stop_timeout: intent.deadlines.stop,
     })

@@ -30,7 +30,7 @@ use crate::data::procedure::RebootNote;
 
 /// Takes the node out of rotation: fails readiness, waits up to `drain_grace`
 /// for load balancers to notice, drains, and waits for client connections to close. An
-/// operator's drain then checks what a stop would lose, and exports the secrets.
+/// operator's drain or a restore then checks what a stop would lose, and exports the secrets.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -74,13 +74,18 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
             only_running: context.skips(work, BalancerWait::Drain),
             timeout: deadlines.drain,
         }),
-        DrainPart::Export if next_step == Step::Drained => context.run_for_work(Effect::Flush {
+        DrainPart::Export if exports_in_drain(work) => context.run_for_work(Effect::Flush {
             timeout: deadlines.flush,
             hands_over_work: false,
             for_reboot: true,
         }),
         DrainPart::Export | DrainPart::Done => work::enter(context, next_step),
     }
+}
+
+/// Whether the secrets are exported during the drain, because no `Protect` precedes the stop.
+fn exports_in_drain(work: &Work) -> bool {
+    work.intent.goal == Goal::Drain || work.intent.backup_to_restore.is_some()
 }
 
 /// Reports what a reboot keeps and loses. The node then needs a `Compare`, which imports the export
@@ -98,6 +103,9 @@ pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
     if failure.is_refusal {
         return;
     }
+    if context.work().is_some_and(Work::is_rollback) {
+        return report_notes(context, vec![NodeFinding::notice(&failure.detail)], None);
+    }
     let note = RebootNote::NotExported(DataError::failed(&failure.detail));
     report_notes(
         context,
@@ -106,12 +114,12 @@ pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
     );
 }
 
-/// Reports a loss that no restart of a plan has caused, unless the drain in progress has accepted it.
+/// Reports a loss that no checked restart has caused, unless the drain or restore in progress has accepted it.
 pub(super) fn report_unless_accepted(context: &mut StepContext, lost: LostData) {
-    let drain = context
+    let work = context
         .work()
-        .filter(|work| work.intent.goal == Goal::Drain && !work.is_answered());
-    let policy = drain.and_then(|work| work.intent.data_policy.as_ref());
+        .filter(|work| exports_in_drain(work) && !work.is_answered());
+    let policy = work.and_then(|work| work.intent.data_policy.as_ref());
     let report = match policy.is_some_and(|policy| policy.accepts(&lost.model)) {
         true => Report::data(vec![NodeFinding::notice(&lost)], false),
         false => Report::Noticed(Notice::DataLost(lost)),

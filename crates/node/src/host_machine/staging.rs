@@ -34,7 +34,7 @@ impl super::Ledger {
             .work
             .as_ref()
             .filter(|work| StagingPart::from(work.part) == StagingPart::Rehearse);
-        let policy = work.and_then(|work| work.intent.data_policy.as_ref());
+        let policy = work.and_then(|work| work.intent.checked_policy());
         self.step() == Some(Step::Staging) && policy.is_some_and(|it| !it.skip_rehearsal)
     }
 }

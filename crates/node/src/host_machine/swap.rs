@@ -218,7 +218,7 @@ fn stop(
     }
     if let Some(failure) = &work.failure {
         // Without a new decision, the target would start on files that the other binary has written.
-        let is_decided = work.protection.is_some() || work.intent.data_policy.is_none();
+        let is_decided = work.protection.is_some() || work.intent.checked_policy().is_none();
         return match context.fresh_probe() {
             None => Flow::Wait,
             Some(probe) if probe.is_down() && is_decided => context.next_part(),

@@ -95,6 +95,15 @@ pub(super) fn decide_manual_stop(facts: &Facts) -> Result<Start, Stop> {
     decided
 }
 
+/// Decides whether a database backup may replace the data. The request gives up the later writes, but
+/// not what ends with the process, which no backup holds.
+pub(super) fn decide_backup_restore(facts: &Facts) -> Result<Start, Stop> {
+    require_consent(
+        facts,
+        keep_files(lost_with_process(facts, &BTreeSet::new())),
+    )
+}
+
 /// Returns the start that the task calls for, and what it would lose of the stored models.
 fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut proposed = match choose_restore(&facts.task, &facts.copies) {

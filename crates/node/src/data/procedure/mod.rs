@@ -34,7 +34,7 @@ pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};
 pub use self::copies::{check_room, expire_copies, retire_whole_copies, whole_copy_of};
 pub use self::crashes::{check_after_crash, confirm_crash_findings};
 pub use self::prepare::{Prepared, protect, rehearse};
-pub use self::reboot::{RebootNote, check_stop, export_for_reboot};
+pub use self::reboot::{RebootNote, check_backup_restore, check_stop, export_for_reboot};
 pub use self::replacement::{check_replacement, confirm_overwritten};
 pub use self::save::Purpose;
 pub use self::start::{abandon, before_start};

@@ -1,8 +1,9 @@
 //! Prepares a drained node for a restart that an operator makes, such as a reboot of its host.
 //!
 //! The host does not see that stop coming, so it makes a restart's decision and exports the secrets in
-//! advance. `catch_up` imports them, as it does after a crash.
+//! advance. `catch_up` imports them, as it does after a crash. The restore of a database backup does the same.
 
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::data::{DataError, DataTask, Export, Finding, Loss, Objection, Storage};
 use aegis_updates_model::plans::data_policy::DataPolicy;
@@ -12,8 +13,8 @@ use super::host::{DataHost, Process, Sampling};
 use super::prepare::with_consent_to_miss_writes;
 use super::questions::answer;
 use super::step::Step;
-use crate::data::decision::decide_manual_stop;
-use crate::data::evidence::Stage;
+use crate::data::decision::{decide_backup_restore, decide_manual_stop};
+use crate::data::evidence::{Facts, Stage};
 
 /// What a reboot does to a drained node's data.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -53,22 +54,14 @@ pub async fn check_stop(
     policy: &DataPolicy,
 ) -> Result<Vec<Finding>, Objection> {
     let mut step = Step::load(host).await?;
-    let process @ Process::Running(binary) = step.host.observe_process().await? else {
-        return Ok(Vec::new());
-    };
-    let is_countable = step.host.is_countable().await;
-    if !is_countable.unwrap_or(!step.records.is_uncountable()) {
-        return Ok(Vec::new());
-    }
-    let task = DataTask {
+    let task = |binary| DataTask {
         is_rollback: false,
         policy: policy.clone(),
         ..DataTask::recovery(binary)
     };
-    let mut facts = step.observe(&task, process, Sampling::Once).await?;
-    // A rehearsal only finds out what an export would leave behind.
-    facts.stage = Stage::Rehearsal;
-    let (_, facts) = step.export_memory(facts).await?;
+    let Some(facts) = step.observe_stop(task).await? else {
+        return Ok(Vec::new());
+    };
     let writes = match step.host.check_write_store().await {
         Ok(()) => Ok(Vec::new()),
         Err(why) => step.without_write_store(&facts, why),
@@ -77,6 +70,47 @@ pub async fn check_stop(
         Ok((start, _)) => Ok([start.findings, writes?].concat()),
         Err(objection) if writes.is_err() => Err(with_consent_to_miss_writes(objection)),
         Err(objection) => Err(objection),
+    }
+}
+
+/// Like `check_stop`, for the restore of a database backup that `target` will read.
+pub async fn check_backup_restore(
+    host: &mut impl DataHost,
+    policy: &DataPolicy,
+    target: Digest,
+) -> Result<Vec<Finding>, Objection> {
+    let mut step = Step::load(host).await?;
+    let task = |_: Digest| DataTask {
+        policy: policy.clone(),
+        ..DataTask::recovery(target)
+    };
+    let Some(facts) = step.observe_stop(task).await? else {
+        return Ok(Vec::new());
+    };
+    let (start, _) = answer(step.host, facts, decide_backup_restore).await?;
+    Ok(start.findings)
+}
+
+impl<H: DataHost> Step<'_, H> {
+    /// Gathers the facts about a stop of the running binary, for which `task` returns the task. Returns
+    /// `None` if the database is down or has no counts.
+    async fn observe_stop(
+        &mut self,
+        task: impl FnOnce(Digest) -> DataTask,
+    ) -> Result<Option<Facts>, DataError> {
+        let process @ Process::Running(binary) = self.host.observe_process().await? else {
+            return Ok(None);
+        };
+        let is_countable = self.host.is_countable().await;
+        if !is_countable.unwrap_or(!self.records.is_uncountable()) {
+            return Ok(None);
+        }
+        let task = task(binary);
+        let mut facts = self.observe(&task, process, Sampling::Once).await?;
+        // A rehearsal only finds out what an export would leave behind.
+        facts.stage = Stage::Rehearsal;
+        let (_, facts) = self.export_memory(facts).await?;
+        Ok(Some(facts))
     }
 }
 

@@ -153,3 +153,37 @@ fn node_with_missing_data_stays_out_of_rotation_until_it_is_rolled_back() {
     assert!(position(&harness, "replay_writes").is_some());
     harness.assert_clean();
 }
+
+/// Runs the restore of a database backup, and returns its result.
+fn restore_backup(harness: &mut Harness) -> IntentResult {
+    harness.commit_intent(update());
+    let intent = harness.applied.intent.as_mut().unwrap();
+    intent.data_policy = Some(DataPolicy::default());
+    intent.backup_to_restore = Some("backup".to_owned());
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.finish()
+}
+
+#[test]
+fn restore_of_a_backup_imports_the_secrets_before_the_undrain() {
+    let mut harness = Harness::new();
+    let result = restore_backup(&mut harness);
+    assert!(matches!(result, IntentResult::Updated { .. }));
+    assert_eq!(position(&harness, "protect_data"), None);
+    let order = ["flush", "stop", "start", "compare_data", "undrain"];
+    assert!(order.map(|it| position(&harness, it).unwrap()).is_sorted());
+}
+
+#[test]
+fn restore_that_would_lose_secrets_stops_nothing() {
+    let mut harness = Harness::new();
+    let refusal = Failure {
+        is_refusal: true,
+        ..Failure::new(FailureKind::Permanent, "vault")
+    };
+    harness.failures.push(("flush", refusal));
+    let result = restore_backup(&mut harness);
+    assert!(matches!(result, IntentResult::Failed { .. }));
+    assert_eq!(position(&harness, "stop"), None);
+    assert!(!harness.model.drained);
+}

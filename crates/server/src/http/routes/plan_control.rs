@@ -7,7 +7,7 @@
 use aegis_updates_api::member::StateRead;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{
-    Approvals, Approve, PlanWriteResponse, Restorable, Resume, RollBack,
+    Approvals, Approve, PlanWriteResponse, Restorable, RestoreRequest, Resume, RollBack,
 };
 use aegis_updates_cluster::state_machine::commands::plan::restore_backups;
 use aegis_updates_cluster::state_machine::commands::{
@@ -17,6 +17,7 @@ use aegis_updates_cluster::state_machine::commands::{
 use aegis_updates_cluster::state_machine::state::Reply;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::approval::statement;
+use aegis_updates_model::plans::data_policy::DataPolicy;
 
 use super::updates::read_back_plan;
 use crate::http::call::{Call, parse_node_names, truncate_input};
@@ -115,11 +116,16 @@ async fn cancel(call: Call) -> Result<PlanWriteResponse, Problem> {
 async fn rollback(call: Call, body: RollBack) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
     let nodes = body.nodes.as_deref().map(parse_node_names).transpose()?;
-    let mut data = super::plan_request::data_policy(&body.accept_loss, body.skip_rehearsal)?;
-    let covered = body.accept_loss_on.as_deref();
-    let covered = covered.map(parse_node_names).transpose()?;
-    data.accept_loss_on = covered.map(Vec::from_iter);
+    let mut data = consent(&body.accept_loss, body.accept_loss_on.as_deref())?;
+    data.skip_rehearsal = body.skip_rehearsal;
     submit_for_plan(&call, plan, RollBackPlan { plan, nodes, data }).await
+}
+
+/// Returns the policy that accepts a loss in `models` on `nodes`, or on all nodes.
+fn consent(models: &[String], nodes: Option<&[String]>) -> Result<DataPolicy, Problem> {
+    let mut data = super::plan_request::data_policy(models, false)?;
+    data.accept_loss_on = nodes.map(parse_node_names).transpose()?.map(Vec::from_iter);
+    Ok(data)
 }
 
 async fn restorable(call: Call) -> Result<Restorable, Problem> {
@@ -129,9 +135,10 @@ async fn restorable(call: Call) -> Result<Restorable, Problem> {
 }
 
 /// Starts a rollback plan that also restores the database backups, and returns it.
-async fn restore(call: Call) -> Result<PlanWriteResponse, Problem> {
+async fn restore(call: Call, body: RestoreRequest) -> Result<PlanWriteResponse, Problem> {
     let plan = call.plan()?;
-    submit_for_plan(&call, plan, RestoreBackups { plan }).await
+    let data = consent(&body.accept_loss, body.accept_loss_on.as_deref())?;
+    submit_for_plan(&call, plan, RestoreBackups { plan, data }).await
 }
 
 async fn retry(call: Call) -> Result<PlanWriteResponse, Problem> {

@@ -64,7 +64,7 @@ impl World {
         let has_data_checks = ledger
             .work
             .as_ref()
-            .is_some_and(|work| work.intent.data_policy.is_some());
+            .is_some_and(|work| work.intent.checked_policy().is_some());
         let checks = &member.host.data_checks;
         let violation = match ledger
             .step()

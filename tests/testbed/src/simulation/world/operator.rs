@@ -73,7 +73,8 @@ impl World {
             && self.config.operator_intervenes
             && self.random.percent(40)
         {
-            return self.submit("restore", RestoreBackups { plan }.into());
+            let data = Default::default();
+            return self.submit("restore", RestoreBackups { plan, data }.into());
         }
         if let Some((plan, status)) = last_plan
             && matches!(status, Status::Completed | Status::Failed)

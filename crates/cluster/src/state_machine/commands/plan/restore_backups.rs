@@ -8,12 +8,13 @@ use std::collections::BTreeMap;
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::fleet::node::Node;
+use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::Status;
 use aegis_updates_model::plans::spec::Binary;
 use serde::{Deserialize, Serialize};
 
-use super::roll_back_plan::{add_rollback_plan, targets_unchecked};
+use super::roll_back_plan::{add_rollback_plan, check_in_plan, targets_unchecked};
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
@@ -28,6 +29,9 @@ use crate::state_machine::transitions::wrong_status;
 pub struct RestoreBackups {
     /// The update for which the backups were made.
     pub plan: PlanId,
+    /// The accepted losses of what no backup holds, such as secrets that a host cannot export.
+    #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
+    pub data: DataPolicy,
 }
 
 impl Apply for RestoreBackups {
@@ -49,6 +53,10 @@ impl Apply for RestoreBackups {
                 "be restored from backups; cancel it first",
             ));
         }
+        if let Some(nodes) = &self.data.accept_loss_on {
+            check_in_plan(&plan_to_undo, &nodes.iter().cloned().collect())?;
+        }
+        let data = Some(self.data.clone()).filter(|data| !data.is_default());
         // A restore discards data, so it waits for approval like an update.
         let needs_approval = approvals::are_required(state);
         if needs_approval {
@@ -56,6 +64,7 @@ impl Apply for RestoreBackups {
             approvals::check_creator(state, context.actor, Some(&nodes))?;
             let is_pending_restore = |plan: &&Plan| {
                 plan.rolls_back == Some(self.plan)
+                    && plan.data == data
                     && plan.executed_wall_ms.is_none()
                     && !has_expired(plan, state.head.clock.wall_ms)
             };
@@ -65,6 +74,7 @@ impl Apply for RestoreBackups {
         }
         let targets = targets(state, &plan_to_undo);
         let (plan, names) = add_rollback_plan(state, context, &plan_to_undo, targets)?;
+        state.plan_mut(plan)?.data = data;
         for (node, backup) in backups {
             if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&node) {
                 progress.backup = Some(backup.clone());

@@ -106,7 +106,7 @@ impl RollBackPlan {
 }
 
 /// Fails unless there are `nodes`, and the plan has them all.
-fn check_in_plan(plan: &Plan, nodes: &BTreeSet<NodeName>) -> Result<(), Refusal> {
+pub(super) fn check_in_plan(plan: &Plan, nodes: &BTreeSet<NodeName>) -> Result<(), Refusal> {
     if nodes.is_empty() {
         return Err(Refusal::EmptyNodes);
     }
