@@ -105,7 +105,7 @@ until_so() { # SECONDS COMMAND …
 all_serve() { [ "$(echo 'show stat' | socat - "$LAB/haproxy.sock" | grep -c '^databases,db-.*,UP,')" = 3 ]; }
 is_ok() { on 1 aegis-updates status 2> /dev/null | grep -q '^OK'; }
 roll() { # VERSION
-    on 1 aegis-updates --yes roll "$1" --snapshot --soak 2s --url "http://10.91.0.254:8000/$1" --sha256 \
+    on 1 aegis-updates --yes roll "$1" --snapshot --soak 2s --accept-loss moved-writes --url "http://10.91.0.254:8000/$1" --sha256 \
         "$(sha256sum "$LAB/origin/$1")" | tail -n "${2:-3}"
 }
 exits_with() { # STATUS COMMAND …
@@ -206,7 +206,8 @@ cat "$LAB/load"
 
 say "a hard fork: db2 loses its power after its swap, while the old database of db3 takes long to stop"
 roll_as() { # FILE OPTION …
-    on 1 aegis-updates --yes roll "$new" "${@:2}" --soak 1s --url "http://10.91.0.254:8000/$1" --sha256 "$(sha256sum "$LAB/origin/$1")"
+    on 1 aegis-updates --yes roll "$new" "${@:2}" --soak 1s --accept-loss moved-writes \
+        --url "http://10.91.0.254:8000/$1" --sha256 "$(sha256sum "$LAB/origin/$1")"
 }
 for i in $HOSTS; do
     printf '\n[hooks.named.mark]\nbefore = ["touch", "/opt/aegis/marked"]\n' | on "$i" tee -a /etc/aegis-updates/config.toml > /dev/null

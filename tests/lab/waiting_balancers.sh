@@ -200,6 +200,13 @@ contains confirmation 'cannot ask for confirmation' ||
     fail "the roll did not stop at its confirmation: $(cat "$LAB/confirmation.log")"
 check_warning confirmation
 
+if [ -n "$moving" ]; then
+    say "the roll needs consent"
+    if on 1 aegis-updates --yes "${roll[@]}" > "$LAB/refusal.log" 2>&1; then fail "the roll was not refused"; fi
+    contains refusal '--accept-loss moved-writes' || fail "the refusal names no consent: $(cat "$LAB/refusal.log")"
+    roll+=(--accept-loss moved-writes)
+fi
+
 say "roll to $NEW"
 run_plan roll "$NEW" "${roll[@]}"
 say "roll back to $OLD"

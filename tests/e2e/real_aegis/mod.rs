@@ -1,5 +1,5 @@
 //! The shared fixture for tests that update the real aegis-server from 0.2.6 to 0.3.0 and roll it
-//! back, behind HAProxy and under writes. A model is one of Aegis's data models, such as SQL or
+//! back, behind a balancer and under writes. A model is one of Aegis's data models, such as SQL or
 //! documents.
 //!
 //! `cargo xtask test --real` builds both versions once. The tests need root for nftables.
@@ -39,10 +39,8 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
 
-use aegis_updates_model::base::duration::Millis;
+use aegis_updates_testbed::balancer::Balancer;
 use aegis_updates_testbed::cluster::{Cluster, Tools};
-use aegis_updates_testbed::haproxy::Haproxy;
-use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Release;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli, run_plan};
@@ -81,10 +79,11 @@ const SEEDED_MODELS: [Model; 5] = [
     Model::Vault,
 ];
 
-/// Three daemons with real Aegis servers behind HAProxy, and the writes acknowledged so far.
+/// Three daemons with real Aegis servers behind a balancer, and the writes acknowledged so far.
 struct AegisCluster {
     cluster: Cluster,
-    balancer: Haproxy,
+    /// Follows `/ready`, so that plans need no consent to move its clients.
+    balancer: Balancer,
     nodes: Vec<Client>,
     /// The new release and its URL.
     new: (Release, String),
@@ -214,7 +213,7 @@ impl AegisCluster {
         stage::observe(&cluster).await;
         let nodes = cluster.databases().into_values();
         let nodes: Vec<_> = nodes.map(Client::new).collect();
-        let balancer = Haproxy::start(&cluster, Millis(200)).unwrap();
+        let balancer = cluster.start_balancer().await.unwrap();
         wait_for(WAIT_TIMEOUT, "every node is in rotation", async || {
             (balancer.in_rotation().len() == 3).then_some(())
         })

@@ -74,7 +74,7 @@ async fn set_up_and_roll(manager: Manager) {
 
     let traffic = Traffic::start(balancer, &STORED_MODELS, 1000);
     layout.run(&format!(
-        "in_terminal 'aegis-updates roll {NEW} --file /releases/{NEW} --soak 2s' 2
+        "in_terminal 'aegis-updates roll {NEW} --file /releases/{NEW} --soak 2s --accept-loss moved-writes' 2
         status_has '^OK 3 nodes on {NEW}'"
     ));
     traffic.finish(&mut written).await;
@@ -95,7 +95,7 @@ async fn set_up_and_roll(manager: Manager) {
 
     install_crashing_release(&layout);
     layout.run(&format!(
-        "exits_with 11 aegis-updates roll {NEW} --file /releases/crashes --yes {FAST}; all_serve {OLD}"
+        "exits_with 11 aegis-updates roll {NEW} --file /releases/crashes --yes {FAST} --accept-loss moved-writes; all_serve {OLD}"
     ));
     assert_nothing_missing(&nodes, &written, "after a crashing release").await;
     assert_eq!(layout.run(list_files), files);

@@ -133,7 +133,7 @@ async fn bad_releases_are_rolled_back_with_all_data() {
     for (release, first_id) in [(crashes, 1000), (drops, 2000)] {
         let (name, sha256) = (&release.version, &release.sha256);
         let roll = format!(
-            "aegis-updates --yes roll {NEW} --url http://10.91.0.254:8000/{name} --sha256 {sha256}"
+            "aegis-updates --yes roll {NEW} --accept-loss moved-writes --url http://10.91.0.254:8000/{name} --sha256 {sha256}"
         );
         let writer = start_traffic(first_id);
         let rolled = run_on_host(lab, 1, &roll).await;
@@ -155,7 +155,7 @@ async fn roll_and_rollback() {
     let nodes = nodes();
     let mut written = seed(&nodes, &SEEDED_MODELS).await;
     let roll = format!(
-        "aegis-updates --yes roll {NEW} --soak 2s --url http://10.91.0.254:8000/{NEW} --sha256 {}",
+        "aegis-updates --yes roll {NEW} --accept-loss moved-writes --soak 2s --url http://10.91.0.254:8000/{NEW} --sha256 {}",
         new.sha256
     );
 

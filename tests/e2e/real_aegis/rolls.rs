@@ -6,7 +6,6 @@
 use std::fs;
 
 use aegis_updates_host_database::store_paths;
-use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};

@@ -235,6 +235,7 @@ async fn roll_and_roll_back(
     let (release, url) = cluster.publish_existing(new).await.unwrap();
     let mut roll: Vec<&str> = vec!["--yes", "roll", NEW, "--soak", "0s"];
     roll.extend(["--url", url.as_str(), "--sha256", release.sha256.as_str()]);
+    roll.extend(["--accept-loss", "moved-writes"]);
     if size == Size::Large {
         let source = cluster.directory().join("generated");
         data::write_large(&source);

@@ -21,8 +21,8 @@ pub struct DataArgs {
     ///
     /// Takes a comma-separated list of sql, keys, documents, timeseries, graph, vault, users, roles,
     /// consent, vectors, fulltext, geo, columnar, objects, widecolumn, ledger, configured models,
-    /// other-files and replicated-writes. With Aegis, other-files also covers vectors, fulltext,
-    /// geo, columnar, objects, widecolumn, ledger and the configured models.
+    /// other-files, replicated-writes and moved-writes. With Aegis, other-files also covers vectors,
+    /// fulltext, geo, columnar, objects, widecolumn, ledger and the configured models.
     #[arg(long, value_name = "MODEL", value_delimiter = ',')]
     accept_loss: Vec<String>,
     /// Skip the rehearsal of the binary on a copy of each node's data

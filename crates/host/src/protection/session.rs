@@ -211,6 +211,14 @@ impl DataHost for Session<'_> {
         self.find_unprotected().await
     }
 
+    async fn moves_clients(&mut self) -> bool {
+        // Only the agent check proves a balancer. A monitor also polls `/ready`, and a hook may do anything.
+        // The clients of a failing node have already moved.
+        !self.site.readiness.agent_check_clients().is_empty()
+            && !self.protector.is_failing()
+            && self.site.strands_writes().await
+    }
+
     async fn check_write_store(&mut self) -> Result<(), DataError> {
         // Only a node that peers replicate to needs the listener.
         let standby = &self.protector.standby;

@@ -116,6 +116,8 @@ pub enum Amount {
     Unsaved,
     /// The model may have records, and could not be counted.
     Uncounted,
+    /// What the node's clients write to other nodes while it is drained.
+    Moved,
 }
 
 impl Reading {
@@ -444,6 +446,11 @@ impl fmt::Display for Loss {
                 "{model}: the database has failed to save its latest records"
             ),
             Amount::Uncounted => write!(f, "{model}: records that cannot be counted"),
+            Amount::Moved => write!(
+                f,
+                "{model}: a load balancer follows the agent check, so it would move this node's clients away from their data; \
+                 to make them wait instead, see docs/guides/balancers.md"
+            ),
         }
     }
 }

@@ -19,6 +19,10 @@ pub const OTHER_FILES: &str = "other-files";
 /// list it in `accept_loss` if a host cannot store those writes.
 pub const REPLICATED_WRITES: &str = "replicated-writes";
 
+/// A pseudo data model for the writes that a node's clients leave on other nodes, because a load
+/// balancer moves them during its drain.
+pub const MOVED_WRITES: &str = "moved-writes";
+
 /// The data model that clients' statements use.
 pub const SQL: &str = "sql";
 

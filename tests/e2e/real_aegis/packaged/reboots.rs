@@ -36,11 +36,11 @@ async fn drain_and_reboot_of_each_host_keeps_every_secret() {
     let nodes = nodes();
     let written = seed(&nodes, &SEEDED_MODELS).await;
     for host in 1..=3 {
-        // Only the first reboot lacks the consent, so only its missed writes are reported.
+        // Only the first reboot lacks the consent to miss writes, so only its loss is reported.
         let consent = if host == 1 {
-            ""
+            "--accept-loss moved-writes"
         } else {
-            "--accept-loss replicated-writes"
+            "--accept-loss moved-writes,replicated-writes"
         };
         let drain = format!(
             "aegis-updates node drain db{host} --reason kernel --wait --yes --timeout 2m {consent}"

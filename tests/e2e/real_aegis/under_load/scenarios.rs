@@ -171,6 +171,7 @@ async fn run_scenario(
     let mut plan = plan_body(cluster, &served, &url, OnNodeFailure::default());
     // The rehearsal would refuse the release before there is anything to roll back.
     plan["skip_rehearsal"] = json!(release.version == MISNAMED_VERSION);
+    plan["accept_loss"] = json!(["moved-writes"]);
     for (deadline, value) in deadlines {
         plan["strategy"]["deadlines"][deadline] = json!(value);
     }

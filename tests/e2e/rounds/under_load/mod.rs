@@ -167,5 +167,6 @@ async fn prepare_roll(cluster: &Cluster, to: &Release) -> Result<PlanAction, Err
     let (served, url) = cluster.publish_existing(to).await?;
     let mut plan = plan_body(cluster, &served, &url, OnNodeFailure::default());
     plan["strategy"]["allow_downgrade"] = json!(true);
+    plan["accept_loss"] = json!(["moved-writes"]);
     Ok(PlanAction::Roll(plan))
 }

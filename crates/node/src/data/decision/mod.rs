@@ -34,6 +34,7 @@ use aegis_updates_model::data::{
     Reading, Restore, Start, Storage, merge, models_of, newest,
 };
 use aegis_updates_model::forecast::POINTS_MODEL;
+use aegis_updates_model::plans::data_policy::MOVED_WRITES;
 
 use crate::data::evidence::{Facts, Live, Situation, Stop, lost_with_process};
 
@@ -129,7 +130,7 @@ fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop
     Ok(Proposal { losses, start })
 }
 
-/// Adds what ends with the running process. `survivors` are the models in memory that a trial has kept.
+/// Adds what any stop of the running process loses. `survivors` are the models in memory that a trial has kept.
 fn add_exit_losses(
     facts: &Facts,
     mut losses: Vec<Loss>,
@@ -143,7 +144,18 @@ fn add_exit_losses(
     let unsaved = facts.counted().into_iter().flat_map(|live| &live.unsaved);
     let unsaved = unsaved.map(|it| Loss::new(it, Amount::Unsaved)).collect();
     let in_memory = lost_with_process(facts, survivors.unwrap_or(&BTreeSet::new()));
-    add_uncounted_points(facts, merge(merge(losses, unsaved), in_memory))
+    let losses = add_uncounted_points(facts, merge(merge(losses, unsaved), in_memory));
+    merge(losses, Vec::from_iter(moved_writes(facts)))
+}
+
+/// Returns the loss that a balancer causes by moving the node's clients (R20). A repair is exempt,
+/// because the clients have already moved, or the node serves them the wrong data.
+fn moved_writes(facts: &Facts) -> Option<Loss> {
+    let task = &facts.task;
+    let is_repair = task.is_rollback
+        || task.policy.restore_copy.is_some()
+        || facts.situation != Situation::Verified;
+    (facts.moves_clients && !is_repair).then(|| Loss::new(MOVED_WRITES, Amount::Moved))
 }
 
 /// Adds the points of unregistered metrics, which no count of a database without a data directory
@@ -209,9 +221,11 @@ fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
     let is_unread = match loss.amount {
         Amount::Records { is_unsaved, .. } => !is_unsaved,
         Amount::NotServed { .. } | Amount::Files(_) | Amount::Values(_) => true,
-        Amount::Changes { .. } | Amount::ChangesSince(_) | Amount::Unsaved | Amount::Uncounted => {
-            false
-        }
+        Amount::Changes { .. }
+        | Amount::ChangesSince(_)
+        | Amount::Unsaved
+        | Amount::Uncounted
+        | Amount::Moved => false,
     };
     let was_missing = models_of(&facts.situation.missing()).contains(&loss.model);
     is_upgrade && is_unread && !was_missing && !facts.layout.in_memory.contains(&loss.model)
@@ -250,6 +264,26 @@ mod tests {
     use aegis_updates_model::base::digest::Digest;
 
     use super::*;
+
+    #[test]
+    fn moved_clients_need_consent_except_in_a_rollback() {
+        let mut facts = crate::data::evidence::facts::tests::stopped_node(Digest::of(b"binary"));
+        facts.layout.storage = Storage::Directory;
+        facts.task.is_rollback = false;
+        facts.task.policy.recovery = false;
+        assert!(decide_manual_stop(&facts).is_ok());
+        facts.moves_clients = true;
+        let Err(Stop::Objection(Objection::WouldLose { consent, .. })) = decide_manual_stop(&facts)
+        else {
+            panic!("the stop is not refused");
+        };
+        assert_eq!(Vec::from_iter(&consent.models), [MOVED_WRITES]);
+        let mut rollback = facts.clone();
+        rollback.task.is_rollback = true;
+        assert_eq!(moved_writes(&rollback), None);
+        facts.task.policy.accept_loss = consent.models;
+        assert!(decide_manual_stop(&facts).is_ok());
+    }
 
     #[test]
     fn only_an_upgrade_that_loses_stored_records_is_a_bad_release() {

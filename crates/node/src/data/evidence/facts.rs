@@ -24,6 +24,8 @@ pub(crate) struct Facts {
     pub earlier: Option<Reading>,
     /// What the process holds in memory and the host cannot export. `None` if it exports nothing.
     pub left_by_export: Option<Vec<Loss>>,
+    /// A load balancer moves the node's clients away from their data during its drain.
+    pub moves_clients: bool,
     pub copies: Vec<CopyInfo>,
     /// What earlier trials and starts showed about the files that no model explains.
     pub file_history: History,
@@ -143,6 +145,7 @@ pub(crate) mod tests {
             live: Live::Stopped,
             earlier: None,
             left_by_export: None,
+            moves_clients: false,
             copies: Vec::new(),
             file_history: History::default(),
             answers: Answers::default(),

@@ -297,6 +297,7 @@ mod tests {
             live: live.cloned().map_or(Live::Stopped, Live::Counted),
             earlier: None,
             left_by_export: None,
+            moves_clients: false,
             copies: Vec::new(),
             file_history: Default::default(),
             answers: Answers {

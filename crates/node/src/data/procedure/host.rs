@@ -79,6 +79,11 @@ pub trait DataHost {
     /// Describes the data that the database has and the checks do not cover, as far as that is known.
     async fn unprotected(&mut self) -> Vec<Finding>;
 
+    /// Whether a drain is known to move the node's clients to a node that lacks their data.
+    async fn moves_clients(&mut self) -> bool {
+        false
+    }
+
     /// Fails if peers replicate to this node and the host could not store their writes.
     async fn check_write_store(&mut self) -> Result<(), DataError>;
 

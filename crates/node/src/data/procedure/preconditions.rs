@@ -5,7 +5,7 @@ use aegis_updates_model::data::{
     Action, Amount, CopyKind, DataError, DataTask, Files, Finding, Loss, LossCause, LostData,
     Objection, Storage,
 };
-use aegis_updates_model::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
+use aegis_updates_model::plans::data_policy::{MOVED_WRITES, OTHER_FILES, REPLICATED_WRITES};
 
 use super::host::DataHost;
 use super::step::Step;
@@ -95,7 +95,7 @@ pub(super) fn remarks(facts: &Facts) -> Vec<Finding> {
             findings.extend((!models.is_empty()).then_some(Finding::NotCounted { models }));
             let is_misspelt = |model: &&String| {
                 !live.models.contains_key(*model)
-                    && ![REPLICATED_WRITES, OTHER_FILES].contains(&model.as_str())
+                    && ![REPLICATED_WRITES, MOVED_WRITES, OTHER_FILES].contains(&model.as_str())
             };
             let misspelt = policy.accept_loss.iter().filter(is_misspelt).cloned();
             findings.extend(misspelt.map(|model| Finding::NoSuchModel { model }));

@@ -52,6 +52,7 @@ impl<H: DataHost> Step<'_, H> {
         self.try_fence(task).await?;
         let mut facts = self.observe(task, process, Sampling::Once).await?;
         facts.stage = Stage::Rehearsal;
+        facts.moves_clients = self.host.moves_clients().await;
         let (carried, facts) = self.export_memory(facts).await?;
         let mut findings = remarks(&facts);
         findings.extend(carried);

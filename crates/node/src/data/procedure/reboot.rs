@@ -59,9 +59,10 @@ pub async fn check_stop(
         policy: policy.clone(),
         ..DataTask::recovery(binary)
     };
-    let Some(facts) = step.observe_stop(task).await? else {
+    let Some(mut facts) = step.observe_stop(task).await? else {
         return Ok(Vec::new());
     };
+    facts.moves_clients = step.host.moves_clients().await;
     let writes = match step.host.check_write_store().await {
         Ok(()) => Ok(Vec::new()),
         Err(why) => step.without_write_store(&facts, why),

@@ -75,6 +75,7 @@ impl<'a, H: DataHost> Step<'a, H> {
             live,
             earlier: counted.or(self.records.last_reading().cloned()),
             left_by_export: None,
+            moves_clients: false,
             copies,
             file_history: self.records.file_history().clone(),
             answers: Answers::default(),
