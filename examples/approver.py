@@ -17,7 +17,7 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.error import HTTPError
 from urllib.parse import urlsplit
-from urllib.request import Request, urlopen
+from urllib.request import ProxyHandler, Request, build_opener
 
 if len(sys.argv) != 5:
     sys.exit(__doc__)
@@ -30,9 +30,11 @@ if len(secret.split()) != 1:
 
 
 def ask(path, body=None):
-    headers = {"Authorization": "Bearer " + secret, "Content-Type": "application/json"}
     data = body and json.dumps(body).encode()
-    return urlopen(Request(endpoint + "/api/v1/updates" + path, data, headers), timeout=30)
+    request = Request(endpoint + "/api/v1/updates" + path, data, {"Content-Type": "application/json"})
+    # Neither a redirect's target nor the proxy in `http_proxy` may get the token.
+    request.add_unredirected_header("Authorization", "Bearer " + secret)
+    return build_opener(ProxyHandler({})).open(request, timeout=30)
 
 
 def signature(text):

@@ -24,6 +24,8 @@ ROWS_PER_INSERT = 5000
 if len(sys.argv) < 5 or sys.argv[5:] not in ([], ["--copy"]):
     sys.exit(__doc__)
 good, bad, database, table = sys.argv[1:5]
+# The proxy in `http_proxy` would see the rows, and take 127.0.0.1 for its own host.
+urllib.request.install_opener(urllib.request.build_opener(urllib.request.ProxyHandler({})))
 
 
 def sql(node: str, statement: str) -> Any:
