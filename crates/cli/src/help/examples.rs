@@ -85,12 +85,12 @@ pub(crate) fn for_command(path: &str) -> Vec<&'static str> {
     EXAMPLES.iter().copied().filter(belongs).collect()
 }
 
-/// Returns an example as a shell command. One that saves a token creates a private file.
+/// Returns an example as a shell command. One that saves a token or a backup creates a private file.
 pub(super) fn command_line(example: &str) -> String {
     if example.starts_with("token create ") {
         // Repeating this command fails, so `set -C` keeps the shell from emptying the file first.
         format!("(umask 077; set -C; aegis-updates {example})")
-    } else if example.contains(" > ") && example.ends_with(".token") {
+    } else if example.contains(" > ") && example.starts_with("cluster ") {
         format!("(umask 077; aegis-updates {example})")
     } else {
         format!("aegis-updates {example}")
