@@ -139,6 +139,13 @@ mod tests {
     }
 
     #[test]
+    fn new_log_is_private() {
+        let directory = tempfile::tempdir().unwrap();
+        let log = open(&directory.path().join("database.log")).unwrap();
+        assert_eq!(log.metadata().unwrap().permissions().mode() & 0o077, 0);
+    }
+
+    #[test]
     fn rotation_truncates_in_place_and_drops_the_oldest() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("database.log");

@@ -129,13 +129,16 @@ pub fn open_input(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Opens or creates a file for appending. Does not wait for the reader of another user's pipe.
+/// Opens a file for appending, or creates one that only its owner can access. Does not wait for the
+/// reader of another user's pipe.
 pub fn append(path: &Path) -> io::Result<File> {
     let mut flags = OFlags::WRONLY | OFlags::APPEND;
     let existing = pin(path, Access::WRITE_OK).and_then(|it| Ok((fs::metadata(&it)?, it)));
     let (metadata, pinned) = match existing {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return open_with(target(path)?.path(), flags | OFlags::CREATE | OFlags::EXCL);
+            let flags = flags | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+            let mode = Mode::from_raw_mode(0o600);
+            return Ok(rustix::fs::open(target(path)?.path(), flags, mode)?.into());
         }
         existing => existing?,
     };
