@@ -4,8 +4,8 @@
 //! The steps are in `tests/lab/alarms.sh`. The variables are those of the data rounds, but `PACKAGE`
 //! selects the build.
 
-mod checker;
-mod cluster;
+pub mod checker;
+pub mod cluster;
 mod round;
 mod script;
 

@@ -10,10 +10,10 @@ use super::cluster::script::Step as ClusterStep;
 use super::script::Step;
 
 const VAULT: &str = "vault";
-const SQL: &str = "sql";
+pub const SQL: &str = "sql";
 const REPLICATED_WRITES: &str = "replicated-writes";
 /// The models that a round writes and reads back.
-const MODELS: [&str; 3] = [VAULT, "keys", SQL];
+pub const MODELS: [&str; 3] = [VAULT, "keys", SQL];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Harm {
@@ -44,11 +44,11 @@ pub struct Node {
 }
 
 impl Node {
-    fn has_lost(&self, model: &str) -> bool {
+    pub fn has_lost(&self, model: &str) -> bool {
         self.acknowledged[model] != self.held[model]
     }
 
-    fn has_alarm_for(&self, model: &str) -> bool {
+    pub fn has_alarm_for(&self, model: &str) -> bool {
         self.alarms.iter().any(|alarm| model_of(alarm) == model)
     }
 

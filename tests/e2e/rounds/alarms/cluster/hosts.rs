@@ -11,10 +11,7 @@ pub struct Hosts(Vec<Layout>);
 impl Hosts {
     pub fn boot(script: &Script) -> Self {
         let count = script.hosts.len();
-        let hosts = Host::boot_several(count).into_iter();
-        let hosts = Self(Vec::from_iter(
-            hosts.map(|host| Layout::install(host, script.manager)),
-        ));
+        let hosts = Self::install(count, script.manager);
         hosts.each(|machine| {
             let settings = &script.hosts[machine.host.number - 1];
             start_node(machine, script.manager, settings, count);
@@ -26,6 +23,22 @@ impl Hosts {
             machine.run(&format!("join_cluster {}", token.trim()));
         }
         hosts.run("expect_held_records $PORT; remember_process; await_cluster");
+        hosts
+    }
+
+    /// Boots hosts that have the servers and the shell functions, and starts no database.
+    pub fn install(count: usize, manager: Manager) -> Self {
+        let hosts = Host::boot_several(count).into_iter();
+        let hosts = Self(Vec::from_iter(
+            hosts.map(|host| Layout::install(host, manager)),
+        ));
+        hosts.each(|machine| {
+            machine.run("touch single-node; echo 0 > step.code");
+            machine.load_operator();
+            for file in ["shutdown.sh", "alarms.sh", "alarm_cluster.sh"] {
+                machine.load(file);
+            }
+        });
         hosts
     }
 
@@ -42,7 +55,7 @@ impl Hosts {
         self.each(|machine| machine.run(script))
     }
 
-    fn each<T: Send>(&self, action: impl Fn(&Layout) -> T + Sync) -> Vec<T> {
+    pub fn each<T: Send>(&self, action: impl Fn(&Layout) -> T + Sync) -> Vec<T> {
         thread::scope(|scope| {
             let threads = Vec::from_iter(self.0.iter().map(|it| scope.spawn(|| action(it))));
             Vec::from_iter(threads.into_iter().map(|it| it.join().unwrap()))
@@ -51,11 +64,6 @@ impl Hosts {
 }
 
 fn start_node(machine: &Layout, manager: Manager, settings: &Settings, count: usize) {
-    machine.run("touch single-node; echo 0 > step.code");
-    machine.load_operator();
-    for file in ["shutdown.sh", "alarms.sh", "alarm_cluster.sh"] {
-        machine.load(file);
-    }
     if settings.clock_lag_seconds > 0 {
         machine.copy_lab_file("clock.c");
         machine.run(&format!("set_clock_back {}", settings.clock_lag_seconds));

@@ -1,5 +1,5 @@
 //! Rounds on two or three lab hosts with one node each. The steps are in `tests/lab/alarm_cluster.sh`.
 
-mod hosts;
+pub mod hosts;
 pub mod round;
 pub mod script;

@@ -89,7 +89,7 @@ fn start(machine: &Layout, outage: Outage) {
 }
 
 /// Returns the nodes by host number, each with the alarms in its own host's `status`.
-fn observe(hosts: &Hosts, operator: &Layout) -> Observation {
+pub fn observe(hosts: &Hosts, operator: &Layout) -> Observation {
     let (exit_code, dismissed): (_, Vec<(u16, String)>) = parse(&operator.run("describe_step"));
     let outputs = hosts.run("observe_alarms");
     let nodes = outputs
