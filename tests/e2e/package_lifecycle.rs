@@ -1,5 +1,5 @@
 //! Takes the package from its installation to its removal, with the real Aegis under each process
-//! manager. These are the lab's only tests in CI, which packages the test build for them.
+//! manager. CI packages the test build for these tests.
 //!
 //! The steps are in `tests/lab/lifecycle.sh`.
 

@@ -18,6 +18,7 @@
 mod alarms;
 mod approvals;
 mod background;
+mod callers;
 pub mod data;
 pub mod fault_cluster;
 pub mod faults;

@@ -40,6 +40,7 @@ pub const TABLE: &[Selection] = table! {
     "suites good-rolls-under-load": Release("aegis"), WithAegis, e2e "rounds::under_load::good_rolls_survive_leader_kills", JOBS = "1", VERBOSE = "1";
     "suites habit-rounds": Release("habits"), WithLab, e2e "rounds::habits::random_rounds_do_no_harm";
     "suites alarm-rounds": Release("habits"), WithLab, e2e "rounds::alarms::random_rounds_raise_only_true_alarms";
+    "suites caller-rounds": Release("habits"), WithLab, e2e "rounds::callers::random_rounds_are_safe_by_default";
     // `lab setups` leaves these slow tests to this suite.
     "suites shared-file-cuts": Release("habits"), WithLab, e2e "host_setups::power_cuts::*";
     "suites host-rounds": Release("hosts"), WithLab, e2e "rounds::hosts::random_rounds_do_no_harm";
@@ -141,6 +142,7 @@ pub const TABLE: &[Selection] = table! {
 
     "": Child, Workspace, crash "syscalls::child_body";
     "": Child, Workspace, e2e "*::isolated_round";
+    "": Child, Workspace, e2e "rounds::callers::library::child";
     "": Child, Workspace, group "crash::child";
     "": Child, Workspace, host "managers::below_systemd";
     "": Child, Workspace, host "test_host::daemon_body";
