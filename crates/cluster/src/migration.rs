@@ -78,6 +78,10 @@ pub fn upgrade(state: &mut State) {
             let kinds = untyped.map(|text| finding_kind(text));
             progress.data_kinds.extend(kinds);
             progress.outlook = progress.outlook.or_else(|| outlook(progress));
+            progress.is_skipped_while_down |= matches!(
+                &progress.status,
+                Status::Skipped { reason } if reason == "its host is marked down"
+            );
         }
         add_reviews(plan);
     }
@@ -264,6 +268,19 @@ mod tests {
         };
         let progress = upgraded(|it| it.status = failed);
         assert_eq!(progress.outlook, Some(Outlook::FallsBack));
+    }
+
+    #[test]
+    fn skip_of_a_host_that_is_marked_down_is_flagged_until_its_retry() {
+        let skipped = |reason: &str| {
+            let reason = reason.to_owned();
+            upgraded(|it| it.status = Status::Skipped { reason })
+        };
+        assert!(!skipped("skipped by an operator").is_skipped_while_down);
+        let mut progress = skipped("its host is marked down");
+        assert!(progress.is_skipped_while_down);
+        progress.enter(Status::Pending, 0);
+        assert!(!progress.is_skipped_while_down);
     }
 
     #[test]

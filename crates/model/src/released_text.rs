@@ -8,10 +8,6 @@ use std::ops::Range;
 use crate::base::text::{LOG_END, LOG_SEPARATOR, LOG_START};
 use crate::plans::review::REVIEW_PAUSE;
 
-/// The stored reason for skipping a node that is marked down. It serves as a code: the leader
-/// includes only such a node in a rollback again when its host returns.
-pub const MARKED_DOWN: &str = "its host is marked down";
-
 /// Splits a message into its text without any quoted log, and the lines of the first log.
 pub fn split_log(message: &str) -> (String, Vec<&str>) {
     let (mut cause, mut log, mut rest) = (String::new(), Vec::new(), message);

@@ -10,7 +10,6 @@ use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::plans::plan::{Direction, Plan, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
-use aegis_updates_model::released_text::MARKED_DOWN;
 
 use crate::state_machine::commands::{Command, MarkNodeUp, RetryNode, SkipNode};
 use crate::state_machine::settle::needs_rollback;
@@ -68,7 +67,7 @@ fn skip_in_rollback(state: &State, node: &Node) -> Option<Command> {
 /// Includes a node again that returns while the rollback plan that skipped it is still running.
 fn retry_in_rollback(state: &State, node: &Node) -> Option<Command> {
     let plan = state.active_plan_of(&node.name)?;
-    let is_skipped = matches!(&plan.nodes.get(&node.name)?.status, progress::Status::Skipped { reason } if reason == MARKED_DOWN);
+    let is_skipped = plan.nodes.get(&node.name)?.is_skipped_while_down;
     let is_due = is_skipped && plan.is_running_rollback_plan() && !node.is_past_commit_point();
     let (plan, node) = (plan.id, node.name.clone());
     is_due.then(|| RetryNode { plan, node }.into())

@@ -218,6 +218,10 @@ pub struct Progress {
     /// it has all its data (R24).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_unsaved_exit: bool,
+    /// The node is skipped only because its host is marked down, so a rollback plan includes it again
+    /// when the host returns.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_skipped_while_down: bool,
 }
 
 const fn is_zero(count: &u32) -> bool {
@@ -472,6 +476,7 @@ impl Progress {
             paused_for_statements: false,
             crashes: 0,
             has_unsaved_exit: false,
+            is_skipped_while_down: false,
         }
     }
 
@@ -486,6 +491,7 @@ impl Progress {
             self.reached = milestone;
         }
         self.has_served |= self.permitted && status.serves_new_binary();
+        self.is_skipped_while_down &= status == self.status;
         self.status = status;
         is_progress
     }

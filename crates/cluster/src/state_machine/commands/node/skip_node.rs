@@ -7,7 +7,6 @@
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::progress;
-use aegis_updates_model::released_text::MARKED_DOWN;
 use serde::{Deserialize, Serialize};
 
 use crate::state_machine::apply::Context;
@@ -48,7 +47,7 @@ impl Apply for SkipNode {
         }
         let is_marked_down = state.node(name)?.marked_down.is_some();
         let default_reason = if is_marked_down {
-            MARKED_DOWN
+            "its host is marked down"
         } else {
             "skipped by an operator"
         };
@@ -60,6 +59,10 @@ impl Apply for SkipNode {
         };
         let skipped = skipped.map_err(|_| wrong_node_status(name, &status, "be skipped"))?;
         transition_node(state, context, id, name, |_| Ok(skipped))?;
+        if let Some(progress) = state.plan_mut(id)?.nodes.get_mut(name) {
+            // An operator who gives a reason may want the node left out even if its host returns.
+            progress.is_skipped_while_down = is_marked_down && context.reason.is_none();
+        }
         bump_revision(state, id)
     }
 }
