@@ -46,17 +46,6 @@ pub fn explain_code(detail: &str) -> String {
     }
 }
 
-/// Removes the announcement of a rollback, in either stored wording, from the detail of a quorum loss.
-/// It is for display after the notice period has ended.
-pub fn without_rollback_notice(message: &str) -> String {
-    message
-        .replace("; everything is taken back unless it is paused", "")
-        .replace(
-            "; all nodes will be rolled back unless the plan is paused",
-            "",
-        )
-}
-
 /// Returns the failing check in a host's `Remarks::problem`, without its cause.
 pub fn failing_check(problem: &str) -> &str {
     problem.split_once(": ").map_or(problem, |(check, _)| check)

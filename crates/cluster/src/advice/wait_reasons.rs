@@ -25,7 +25,7 @@ use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress::{self, Step};
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::plans::window::Window;
-use aegis_updates_model::released_text::{explain_code, without_rollback_notice};
+use aegis_updates_model::released_text::explain_code;
 use aegis_updates_model::releases::quarantine::Quarantine;
 use aegis_updates_model::releases::repository::Dispute;
 
@@ -648,14 +648,13 @@ pub(crate) fn observe_only(nodes: &[&str]) -> Wait {
     )
 }
 
-/// Returns the reason for the plan's status, without a rollback notice that no longer applies.
-/// Only a paused plan keeps a reason that is stored as a code, because scripts match it there.
+/// Returns the reason for the plan's status. Only a paused plan keeps a reason that is stored as a
+/// code, because scripts match it there.
 pub fn plan_detail(plan: &Plan) -> Option<String> {
     let detail = plan.detail.as_ref()?;
-    Some(match plan.rollback_notice_until_run_ms {
-        Some(_) => detail.clone(),
-        None if matches!(plan.status, Status::Paused { .. }) => without_rollback_notice(detail),
-        None => without_rollback_notice(&explain_code(detail)),
+    Some(match plan.status {
+        Status::Paused { .. } => detail.clone(),
+        _ => explain_code(detail),
     })
 }
 

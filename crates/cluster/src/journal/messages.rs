@@ -14,7 +14,7 @@ use aegis_updates_model::fleet::observation::Database;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::plans::window::Window;
-use aegis_updates_model::released_text::{explain_code, without_rollback_notice};
+use aegis_updates_model::released_text::explain_code;
 use aegis_updates_model::scopes::RollbackPreference;
 
 /// Describes the phase of a CA rotation. `None` means that it is complete.
@@ -46,7 +46,7 @@ pub fn status_verb<'a>(from: &str, to: &'a str) -> &'a str {
 pub fn detail_suffix(detail: &Option<String>) -> String {
     let detail = detail
         .as_ref()
-        .map(|detail| format!(": {}", without_rollback_notice(&explain_code(detail))));
+        .map(|detail| format!(": {}", explain_code(detail)));
     detail.unwrap_or_default()
 }
 

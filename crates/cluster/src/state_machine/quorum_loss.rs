@@ -36,19 +36,18 @@ pub(crate) fn handle_quorum_loss(
                 plan: id,
                 cause: cause.clone(),
             });
+            let detail = format!("quorum was lost ({cause})");
             if rolls_back_after_loss(plan) {
                 let plan = state.plan_mut(id)?;
                 plan.rollback_notice_until_run_ms =
                     Some(run_ms.saturating_add(plan.strategy.rollback_notice.0));
-                plan.detail = Some(format!(
-                    "quorum was lost ({cause}); all nodes will be rolled back unless the plan is paused"
-                ));
+                plan.detail = Some(detail);
                 return Ok(());
             }
             transition_plan(state, context, id, |plan| {
                 // `true`: quorum was lost.
                 plan.pause(true)?;
-                plan.detail = Some(format!("quorum was lost ({cause})"));
+                plan.detail = Some(detail);
                 Ok(())
             })
         }

@@ -618,19 +618,12 @@ fn quorum_loss_is_stated_once() {
 }
 
 #[test]
-fn rollback_notice_is_shown_only_while_it_runs() {
+fn rollback_is_announced_by_its_wait_and_not_in_the_stored_reason() {
     let mut fixture = Fixture::with_nodes(3);
-    for announcement in [
-        "everything is taken back unless it is paused",
-        "all nodes will be rolled back unless the plan is paused",
-    ] {
-        let notice = format!("quorum was lost (why); {announcement}");
-        let plan = fixture.plan();
-        (plan.detail, plan.rollback_notice_until_run_ms) = (Some(notice), Some(1));
-        assert_eq!(plan_detail(plan), plan.detail);
-        plan.rollback_notice_until_run_ms = None;
-        assert_eq!(plan_detail(plan).unwrap(), "quorum was lost (why)");
-    }
+    fixture.commit(Command::Tick(Tick::after(60_000)));
+    let wait = crate::advice::wait_reasons::rollback_notice(fixture.plan());
+    assert!(wait.next.unwrap().contains("rolled back"));
+    assert!(!wait.detail.contains("rolled back"), "{}", wait.detail);
 }
 
 #[test]
