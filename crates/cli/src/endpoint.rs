@@ -67,7 +67,7 @@ pub(crate) fn build_session(globals: Globals, target: Target) -> Result<Session,
     if endpoints.is_empty() {
         let sockets = match std::env::var_os("AEGIS_UPDATES_CONTROL_SOCKET") {
             Some(path) => vec![PathBuf::from(path)],
-            None => local_daemons::find_sockets(target).map_err(Failure::usage)?,
+            None => local_daemons::find_sockets(target)?,
         };
         endpoints.extend(sockets.into_iter().map(Endpoint::ControlSocket));
     }

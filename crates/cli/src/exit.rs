@@ -8,7 +8,6 @@ pub use crate::exit_code::Exit;
 use std::fmt;
 
 use aegis_updates_api::client::{Error, ErrorResponse, UnreachableCause};
-use aegis_updates_model::released_text::split_remedy;
 use serde_json::json;
 
 use crate::output::{report, term};
@@ -41,13 +40,16 @@ pub enum Failure {
     /// Nothing was changed: the user declined, there was no terminal to prompt on, or a preliminary
     /// check failed.
     NotConfirmed(String),
+    /// Nothing was changed, because a preview shows that the plan cannot start. `remedy` may be empty.
+    CannotStart { why: String, remedy: String },
+    /// The host runs several daemons, and the arguments select none.
+    AmbiguousDaemon { why: String, remedy: String },
 }
 
 /// The remedy for a request whose outcome is unknown.
 const OUTCOME_UNKNOWN_REMEDY: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
-/// Reports that `what` could not be written to stdout, and returns the exit code. It is not a
-/// `Failure`, because callers of the library match that type exhaustively.
+/// Reports that `what` could not be written to stdout, and returns the exit code.
 pub(crate) fn report_write_error(what: &str, error: &std::io::Error) -> Exit {
     term::tell(&format!("error: failed to write {what}: {error}"));
     Exit::Internal
@@ -60,8 +62,8 @@ impl Failure {
 
     /// Prints the error, includes it in the command's JSON or YAML output, and returns its exit code.
     pub fn report(&self) -> Exit {
-        let text = term::sanitize(&self.to_string());
-        let (message, remedy) = split_remedy(&text);
+        let message = term::sanitize(&self.message());
+        let remedy = term::sanitize(self.remedy());
         report::record_error(match self {
             Self::Client(Error::Refused(response)) => json!(response.body),
             Self::Client(Error::Unreachable {
@@ -72,19 +74,49 @@ impl Failure {
             }
             _ => json!({ "error": message, "remedy": remedy }),
         });
-        term::tell(&text);
+        term::tell(&term::sanitize(&self.to_string()));
         self.exit()
     }
 
     /// Returns the exit code for this error.
     pub fn exit(&self) -> Exit {
         match self {
-            Self::Usage(_) | Self::Client(Error::Setting { .. }) => Exit::Usage,
-            Self::NotConfirmed(_) => Exit::Refused,
+            Self::Usage(_) | Self::AmbiguousDaemon { .. } | Self::Client(Error::Setting { .. }) => {
+                Exit::Usage
+            }
+            Self::NotConfirmed(_) | Self::CannotStart { .. } => Exit::Refused,
             Self::Client(Error::Unreachable { .. }) => Exit::Unavailable,
             Self::Client(Error::OutcomeUnknown { .. }) => Exit::OutcomeUnknown,
             Self::Client(Error::NotUnderstood { .. }) => Exit::Internal,
             Self::Client(Error::Refused(refused)) => exit_for_response(refused),
+        }
+    }
+
+    /// Describes the error, without its remedy.
+    fn message(&self) -> String {
+        match self {
+            Self::Client(Error::Unreachable {
+                cause: UnreachableCause::UploadTimedOut,
+                why,
+                ..
+            })
+            | Self::Usage(why) => why.clone(),
+            Self::Client(error) => error.to_string(),
+            Self::NotConfirmed(why) | Self::CannotStart { why, .. } => {
+                format!("no changes were made: {why}")
+            }
+            Self::AmbiguousDaemon { why, .. } => {
+                format!("cannot choose among this host's daemons: {why}")
+            }
+        }
+    }
+
+    /// Returns the suggested remedy, which is empty if there is none.
+    fn remedy(&self) -> &str {
+        match self {
+            Self::Client(error) => remedy_for_request(error),
+            Self::CannotStart { remedy, .. } | Self::AmbiguousDaemon { remedy, .. } => remedy,
+            Self::Usage(_) | Self::NotConfirmed(_) => "",
         }
     }
 }
@@ -101,8 +133,22 @@ fn exit_for_response(response: &ErrorResponse) -> Exit {
     }
 }
 
+fn remedy_for_request(error: &Error) -> &str {
+    match error {
+        Error::Refused(response) if response.is_outcome_unknown() => OUTCOME_UNKNOWN_REMEDY,
+        Error::Refused(response) if response.is_leaderless() => {
+            "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
+        }
+        Error::Refused(response) => response.body.remedy.as_str(),
+        Error::Unreachable { cause, .. } => remedy_for_unreachable(*cause),
+        Error::OutcomeUnknown { .. } => OUTCOME_UNKNOWN_REMEDY,
+        Error::Setting { .. } | Error::NotUnderstood { .. } => "",
+    }
+}
+
 fn remedy_for_unreachable(cause: UnreachableCause) -> &'static str {
     match cause {
+        UnreachableCause::UploadTimedOut => "raise `--timeout`, or omit it",
         UnreachableCause::SocketAccessDenied => {
             "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
         }
@@ -126,37 +172,18 @@ impl From<Error> for Failure {
 
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Client(Error::Unreachable {
-                cause: UnreachableCause::UploadTimedOut,
-                why,
-                ..
-            }) => {
-                write!(f, "error: {why}\n  help: raise `--timeout`, or omit it")
-            }
-            Self::Client(error) => {
-                write!(f, "error: {error}")?;
-                let remedy = match error {
-                    Error::Refused(response) if response.is_outcome_unknown() => {
-                        OUTCOME_UNKNOWN_REMEDY
-                    }
-                    Error::Refused(response) if response.is_leaderless() => {
-                        "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
-                    }
-                    Error::Refused(response) => response.body.remedy.as_str(),
-                    Error::Unreachable { cause, .. } => remedy_for_unreachable(*cause),
-                    Error::OutcomeUnknown { .. } => OUTCOME_UNKNOWN_REMEDY,
-                    Error::Setting { .. } | Error::NotUnderstood { .. } => "",
-                };
-                if remedy.is_empty() {
-                    Ok(())
-                } else {
-                    write!(f, "\n  help: {remedy}")
-                }
-            }
-            Self::Usage(message) => write!(f, "error: {message}"),
-            Self::NotConfirmed(message) => write!(f, "no changes were made: {message}"),
+        if !matches!(self, Self::NotConfirmed(_) | Self::CannotStart { .. }) {
+            f.write_str("error: ")?;
         }
+        f.write_str(&with_remedy(self.message(), self.remedy()))
+    }
+}
+
+/// Appends `remedy` to a message on a line of its own, unless it is empty.
+pub(crate) fn with_remedy(message: String, remedy: &str) -> String {
+    match remedy {
+        "" => message,
+        _ => format!("{message}\n  help: {remedy}"),
     }
 }
 
@@ -188,6 +215,15 @@ mod tests {
             let exits = requests.map(|expected| Exit::of_outcome(outcome, expected) as u8);
             assert_eq!(exits, codes, "{outcome:?}");
         }
+    }
+
+    #[test]
+    fn remedy_is_a_field_and_not_a_part_of_the_message() {
+        let (why, remedy) = ("a\n  help: b".to_owned(), "c".to_owned());
+        let failure = Failure::CannotStart { why, remedy };
+        assert_eq!(failure.remedy(), "c");
+        let printed = "no changes were made: a\n  help: b\n  help: c";
+        assert_eq!(failure.to_string(), printed);
     }
 
     #[test]

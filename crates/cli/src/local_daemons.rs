@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use aegis_updates_host_os::{
     DEFAULT_SOCKET, Daemon, DaemonIdentity, files, list_configs, read_daemon,
 };
-use anyhow::bail;
 
+use crate::exit::Failure;
 use crate::globals::DEFAULT_CONFIG;
 
 /// The daemon that a command needs.
@@ -21,7 +21,7 @@ pub(crate) enum Target {
 
 /// Returns the control sockets to try, in order. If the choice would be a guess, returns an error
 /// that lists them.
-pub(crate) fn find_sockets(target: Target) -> anyhow::Result<Vec<PathBuf>> {
+pub(crate) fn find_sockets(target: Target) -> Result<Vec<PathBuf>, Failure> {
     find_in(Path::new(DEFAULT_CONFIG), Path::new(DEFAULT_SOCKET), target)
 }
 
@@ -29,7 +29,7 @@ fn find_in(
     default_config: &Path,
     default_socket: &Path,
     target: Target,
-) -> anyhow::Result<Vec<PathBuf>> {
+) -> Result<Vec<PathBuf>, Failure> {
     let configs = list_configs(files::parent(default_config));
     let has_instances = configs.iter().any(|path| path != default_config);
     if target == Target::Offline || !has_instances || default_socket.exists() {
@@ -49,7 +49,10 @@ fn find_in(
         .as_deref()
         .or_else(|| find_ambiguity(&daemons, target))
     {
-        bail!(describe_choices(reason, &daemons));
+        return Err(Failure::AmbiguousDaemon {
+            why: reason.to_owned(),
+            remedy: describe_choices(&daemons),
+        });
     }
     if daemons.is_empty() {
         return Ok(vec![default_socket.to_owned()]);
@@ -82,15 +85,13 @@ fn find_ambiguity(daemons: &[Daemon], target: Target) -> Option<&'static str> {
         .then_some("this command applies to a single member")
 }
 
-fn describe_choices(reason: &str, daemons: &[Daemon]) -> String {
+fn describe_choices(daemons: &[Daemon]) -> String {
     let help = if daemons.is_empty() {
         "use sudo, or add `--endpoint unix:PATH` or `--endpoint URL --token-file FILE`"
     } else {
         "add one of these flags:"
     };
-    let mut lines = vec![format!(
-        "cannot choose among this host's daemons: {reason}\n  help: {help}"
-    )];
+    let mut lines = vec![help.to_owned()];
     lines.extend(daemons.iter().map(
         |Daemon {
              socket, identity, ..
@@ -143,7 +144,7 @@ mod tests {
         }
 
         /// Returns the names of the daemons that `command` would contact.
-        fn find(&self, command: &str) -> anyhow::Result<Vec<String>> {
+        fn find(&self, command: &str) -> Result<Vec<String>, Failure> {
             let line = format!("aegis-updates {command}");
             let cli = Cli::parse_args(line.split(' ').map(Into::into).collect(), Detail::Common);
             let target = Target::of(&cli.unwrap().verb);

@@ -28,12 +28,6 @@ pub fn advises_downgrade(problem: &str) -> bool {
     problem.contains("would undo this node's rollback. To change it back, run")
 }
 
-/// Splits a printed error into the JSON fields `error` and `remedy`.
-pub fn split_remedy(printed: &str) -> (&str, &str) {
-    let (message, remedy) = printed.split_once("\n  help: ").unwrap_or((printed, ""));
-    (message.strip_prefix("error: ").unwrap_or(message), remedy)
-}
-
 /// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
 pub fn explain_code(detail: &str) -> String {
     if detail == REVIEW_PAUSE {

@@ -18,7 +18,6 @@ use aegis_updates_api::plans::Preview;
 use aegis_updates_api::preview::predict;
 use aegis_updates_api::problem::Problem;
 use aegis_updates_api::summary::{Summary, SummaryInputs, Verdict};
-use aegis_updates_cli::exit::Failure;
 use aegis_updates_cli::output::records;
 use aegis_updates_cli::output::status::{reasons, screen};
 use aegis_updates_cli::testing::{Teller, previewed, receipt, rollback_question, wrapped};
@@ -114,7 +113,7 @@ fn render_roll_prompt(world: &World) -> Vec<String> {
     let preview = Preview::new(preview, Some(&release), refused);
     let output = match previewed(&preview, &version) {
         Ok(description) => format!("{description}\nGo on? [y/N]"),
-        Err(why) => Failure::NotConfirmed(why).to_string(),
+        Err(failure) => failure.to_string(),
     };
     let lines = output.lines();
     lines

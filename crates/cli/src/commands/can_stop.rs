@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::drain;
 use super::journal::is_transient;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, with_remedy};
 use crate::output::term::note;
 use crate::output::wrap::with_warnings;
 use crate::plan_flow::forecast::KnownRefusal;
@@ -87,7 +87,8 @@ pub(crate) async fn can_stop(session: &Session, node: &str, wait: bool) -> Comma
 /// Prints what a stop would lose, and the drain that allows it.
 async fn report_loss(session: &Session, node: &str, preview: &Preview) -> CommandResult {
     let mut command = format!("aegis-updates node drain {node} --reason maintenance");
-    if !prompt::blocking_reasons(&preview_drain(session, node, false).await?).is_empty() {
+    let strict_preview = preview_drain(session, node, false).await?;
+    if !prompt::blockers(&strict_preview, None).reasons.is_empty() {
         command += " --allow-downtime";
     }
     let headline = format!("{node} cannot be stopped safely");
@@ -143,9 +144,10 @@ async fn judge(session: &Session, node: &str) -> Result<Verdict, Error> {
     }
     // A single-node cluster has no database that serves meanwhile.
     let preview = preview_drain(session, node, true).await?;
-    let blockers = prompt::blocking_reasons(&preview);
-    if !blockers.is_empty() {
-        return Ok(Verdict::Blocked(blockers.join("\n  ")));
+    let blockers = prompt::blockers(&preview, None);
+    if !blockers.reasons.is_empty() {
+        let why = blockers.reasons.join("\n  ");
+        return Ok(Verdict::Blocked(with_remedy(why, &blockers.remedy)));
     }
     let keeps_data = preview.waves.iter().flatten().all(|it| {
         let losses = it.forecast.drain_loses.as_ref();

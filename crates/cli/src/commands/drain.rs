@@ -15,13 +15,13 @@ use clap::Args;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, with_remedy};
 use crate::follow::watch;
 use crate::options::node_name;
 use crate::options::strategy::StrategyArgs;
 use crate::output::term::note;
 use crate::output::wrap::with_warnings;
-use crate::plan_flow::prompt::blocking_reasons;
+use crate::plan_flow::prompt::blockers;
 use crate::plan_flow::run::run_plan;
 use crate::plan_lookup::active_or_newest;
 use crate::session::{CommandResult, Session};
@@ -95,21 +95,22 @@ pub(crate) async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     session.client.node(&node).await?;
     let mut last_reason = None;
     loop {
-        // Retry if a safety check blocks the preview (`NotConfirmed`) or another plan started
+        // Retry if a safety check blocks the preview (`CannotStart`) or another plan started
         // first. `false`: do not detach.
-        let why = match run_plan(session, body.clone(), false, describe).await {
-            Err(Failure::NotConfirmed(why)) => why,
+        let (why, remedy) = match run_plan(session, body.clone(), false, describe).await {
+            Err(Failure::CannotStart { why, remedy }) => (why, remedy),
             Err(Failure::Client(Error::Refused(refused))) if refused.status == CONFLICT => {
-                refused.body.to_string()
+                (refused.body.to_string(), String::new())
             }
             outcome => return outcome,
         };
         if let Some(timeout) = session.globals.timeout
             && started.elapsed() >= timeout.as_duration()
         {
-            let message = format!("{node} was not drained within {timeout}: {why}");
-            return Err(Failure::NotConfirmed(message));
+            let why = format!("{node} was not drained within {timeout}: {why}");
+            return Err(Failure::CannotStart { why, remedy });
         }
+        let why = with_remedy(why, &remedy);
         if last_reason.as_ref() != Some(&why) {
             note!("waiting: {why}");
         }
@@ -141,12 +142,8 @@ pub(crate) fn drain_request(node: &str, duration: Millis, strategy: Value) -> Cr
 }
 
 /// Describes the drain for the confirmation prompt, or returns the reasons that it cannot start.
-fn describe_preview(preview: &Preview, node: &str, duration: Millis) -> Result<String, String> {
-    let blockers = blocking_reasons(preview);
-    if !blockers.is_empty() {
-        let why = blockers.join("\n  ");
-        return Err(format!("{node} cannot be drained now\n  {why}"));
-    }
+fn describe_preview(preview: &Preview, node: &str, duration: Millis) -> Result<String, Failure> {
+    blockers(preview, None).check(&format!("{node} cannot be drained now"))?;
     let description = format!("Drain {node} for up to {}", format_duration(duration.0));
     Ok(with_warnings(description, &preview.cautions))
 }

@@ -11,12 +11,13 @@ use aegis_updates_model::plans::spec::Kind;
 use clap::Args;
 
 use super::node_data::describe_copy;
+use crate::exit::Failure;
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
 use crate::options::strategy::StrategyArgs;
 use crate::output::wrap::with_warnings;
 use crate::plan_flow::forecast::describe_clients;
-use crate::plan_flow::prompt::{blocking_reasons, describe_pace};
+use crate::plan_flow::prompt::{blockers, describe_pace};
 use crate::plan_flow::run::run_plan;
 use crate::session::{CommandResult, Session};
 
@@ -71,12 +72,8 @@ fn login_warning(models: &[String], node: &str) -> Option<String> {
 }
 
 /// Describes the restart for the confirmation prompt, or returns the reasons that it cannot start.
-pub(crate) fn describe_preview(preview: &Preview) -> Result<String, String> {
-    let blockers = blocking_reasons(preview);
-    if !blockers.is_empty() {
-        let why = blockers.join("\n  ");
-        return Err(format!("the databases cannot be restarted now\n  {why}"));
-    }
+pub(crate) fn describe_preview(preview: &Preview) -> Result<String, Failure> {
+    blockers(preview, None).check("the databases cannot be restarted now")?;
     let nodes = preview.waves.iter().flatten();
     let names: Vec<&str> = nodes.map(|node| node.node.as_str()).collect();
     let (names, pace, duration) = (

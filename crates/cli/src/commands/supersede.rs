@@ -13,7 +13,7 @@ use crate::exit::{Exit, Failure};
 use crate::follow::watch;
 use crate::plan_flow::forecast::KnownRefusal;
 use crate::plan_flow::obstacles::StagingObstacle;
-use crate::plan_flow::prompt::describe_obstacles;
+use crate::plan_flow::prompt::blockers;
 use crate::plan_flow::run::{update, will_ask};
 use crate::session::{CommandResult, Session};
 
@@ -61,16 +61,12 @@ async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Re
     let Plans { plans, .. } = session.client.plans(&PlanQuery::default()).await?;
     let conflict = other_conflict(&plans, &preview.waves, id)
         .map(|other| format!("{other} is active on some of the same nodes"));
-    match describe_obstacles(&preview, Some(id))
-        .into_iter()
-        .next()
-        .or(conflict)
-    {
-        Some(problem) => Err(Failure::NotConfirmed(format!(
-            "{id} was not cancelled, because the new plan cannot start\n  {problem}"
-        ))),
-        None => Ok(()),
-    }
+    let mut blockers = blockers(&preview, Some(id));
+    blockers.reasons.extend(conflict);
+    blockers.reasons.truncate(1);
+    blockers.check(&format!(
+        "{id} was not cancelled, because the new plan cannot start"
+    ))
 }
 
 /// Cancels the active plan so that `body` can replace it, and waits until every node in progress is

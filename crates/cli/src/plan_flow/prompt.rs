@@ -11,6 +11,7 @@ use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::version;
 
+use crate::exit::Failure;
 use crate::output;
 use crate::output::wrap::with_warnings;
 
@@ -23,23 +24,17 @@ pub(crate) fn is_up_to_date(preview: &Preview) -> bool {
 /// Describes the roll to version `to` for the confirmation prompt, or returns the reasons that it
 /// cannot start.
 #[cfg_attr(feature = "testing", visibility::make(pub))]
-pub(crate) fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
-    let blockers = blocking_reasons(preview);
-    if !blockers.is_empty() {
-        return Err(format!(
-            "{to} cannot be rolled now\n  {}",
-            blockers.join("\n  ")
-        ));
-    }
+pub(crate) fn previewed(preview: &Preview, to: &str) -> Result<String, Failure> {
+    blockers(preview, None).check(&format!("{to} cannot be rolled now"))?;
     // If a node has this exact binary but reports another version, the requested version is wrong.
     for node in preview.waves.iter().flatten().filter(|it| it.already_there) {
         if let Some(running) = node.running.as_deref()
             && !version::is_same(running, to)
         {
-            return Err(format!(
+            return Err(Failure::NotConfirmed(format!(
                 "this binary is not version {to}: {} already runs it and reports version {running}",
                 node.node
-            ));
+            )));
         }
     }
     if is_up_to_date(preview) {
@@ -119,19 +114,37 @@ pub(crate) fn describe_pace(preview: &Preview) -> String {
     }
 }
 
-/// Returns every reason that the previewed plan cannot start now, with remedies.
-pub(crate) fn blocking_reasons(preview: &Preview) -> Vec<String> {
-    describe_obstacles(preview, None)
+/// Every reason that a previewed plan cannot start now.
+pub(crate) struct Blockers {
+    pub reasons: Vec<String>,
+    /// The daemon's remedy if it would reject the plan, and otherwise empty.
+    pub remedy: String,
 }
 
-/// Formats the obstacles to a previewed plan, which replaces the `superseded` plan if one is given.
-pub(crate) fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<String> {
+impl Blockers {
+    /// Fails with the reasons beneath `headline`, if there are any.
+    pub(crate) fn check(self, headline: &str) -> Result<(), Failure> {
+        if self.reasons.is_empty() {
+            return Ok(());
+        }
+        Err(Failure::CannotStart {
+            why: format!("{headline}\n  {}", self.reasons.join("\n  ")),
+            remedy: self.remedy,
+        })
+    }
+}
+
+/// Describes the obstacles to a previewed plan, which replaces the `superseded` plan if one is given.
+pub(crate) fn blockers(preview: &Preview, superseded: Option<PlanId>) -> Blockers {
     let (mut reasons, mut gates) = (Vec::new(), [].as_slice());
     let rejection = preview.refused.as_ref();
     for obstacle in find_obstacles(rejection, &preview.waves, &preview.blocked, superseded) {
         match obstacle {
             Obstacle::Rejected(refused) => {
-                return vec![format!("{refused}\n  help: {}", refused.remedy)];
+                return Blockers {
+                    reasons: vec![refused.to_string()],
+                    remedy: refused.remedy.clone(),
+                };
             }
             // A restart has no release.
             Obstacle::Unfetchable { nodes, why } if preview.sha256.is_none() => {
@@ -160,5 +173,8 @@ pub(crate) fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) 
         ),
         _ => blocked.detail.clone(),
     }));
-    reasons
+    Blockers {
+        reasons,
+        remedy: String::new(),
+    }
 }

@@ -40,7 +40,7 @@ pub(crate) async fn run_plan(
     session: &Session,
     mut body: CreatePlan,
     detach: bool,
-    describe_preview: impl Fn(&Preview) -> Result<String, String>,
+    describe_preview: impl Fn(&Preview) -> Result<String, Failure>,
 ) -> CommandResult {
     let mut preview: Preview = session.client.preview_plan(&body).await?;
     if let Some(running) = find_same_roll(session, &preview).await? {
@@ -49,7 +49,7 @@ pub(crate) async fn run_plan(
         );
         return follow(session, &running.to_string(), detach).await;
     }
-    let mut description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
+    let mut description = describe_preview(&preview)?;
     // A scope has its own approvers, so a list of nodes cannot replace it.
     let can_narrow = will_ask(session) && body.kind != Kind::Drain && body.scope.is_none();
     let omission = KnownRefusal::find(&preview)
@@ -63,7 +63,7 @@ pub(crate) async fn run_plan(
         body.nodes = Some(omission.nodes.clone());
         preview = session.client.preview_plan(&body).await?;
         preview.cautions.push(omission.warning.clone());
-        description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
+        description = describe_preview(&preview)?;
     }
     // A script still gets its plan, whose ID and result it may read.
     if confirm::is_interactive(session)
