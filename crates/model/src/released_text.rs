@@ -5,23 +5,7 @@
 
 use std::ops::Range;
 
-use crate::base::text::{LOG_END, LOG_SEPARATOR, LOG_START};
 use crate::plans::review::REVIEW_PAUSE;
-
-/// Splits a message into its text without any quoted log, and the lines of the first log.
-pub fn split_log(message: &str) -> (String, Vec<&str>) {
-    let (mut cause, mut log, mut rest) = (String::new(), Vec::new(), message);
-    while let Some((before, quoted)) = rest.split_once(LOG_START) {
-        cause.push_str(before.strip_suffix("; ").unwrap_or(before));
-        // The message may have been truncated inside the quotation.
-        let (lines, after) = quoted.split_once(LOG_END).unwrap_or((quoted, ""));
-        if log.is_empty() {
-            log.extend(lines.split(LOG_SEPARATOR));
-        }
-        rest = after;
-    }
-    (cause + rest, log)
-}
 
 /// Returns whether a host's `Remarks::problem` only advises a downgrade of other nodes.
 pub fn advises_downgrade(problem: &str) -> bool {

@@ -432,27 +432,8 @@ fn repeated_rollback_finds_the_running_rollback() {
 }
 
 #[test]
-fn failure_is_printed_once_with_its_log_apart() {
-    let mut world = mixed();
-    let detail = "n3 failed: it crashed; last log lines: «first | second»; see above";
-    let leader = world.log.leader.unwrap();
-    let plans = &mut world.member_mut(leader).state.plans;
-    plans.get_mut(&PlanId(1)).unwrap().detail = Some(detail.to_owned());
-    let mut plan = ended(&world).unwrap();
-    plan.detail = Some(detail.to_owned());
-    let mut summary = summary(&world, true);
-    summary.headline += "; last log lines: «first | second»";
-    for lines in [
-        receipt(&plan, Some(&summary)),
-        screen(&summary, false),
-        reasons(&summary),
-    ] {
-        let text = lines.join("\n");
-        for part in ["it crashed; see above\n", "\n    │ first\n    │ second\n"] {
-            assert_eq!(format!("{text}\n").matches(part).count(), 1, "{text}");
-        }
-    }
-    let progress = render_watch_lines(&world);
+fn progress_states_a_failure_once() {
+    let progress = render_watch_lines(&mixed());
     assert_eq!(progress.matches("n3 failed").count(), 1, "{progress}");
 }
 

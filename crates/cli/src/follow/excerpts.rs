@@ -12,7 +12,6 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::sleep;
 
 use crate::output::term::remark;
-use crate::output::wrap::LOG_MARGIN;
 use crate::session::Session;
 
 /// An unreachable host delays the plan's result by at most this long.
@@ -51,7 +50,7 @@ pub(crate) fn print(node: &str, excerpt: &Excerpt) {
         excerpt.source
     ));
     for line in &excerpt.lines {
-        remark(&format!("    {LOG_MARGIN}{line}"));
+        remark(&format!("    │ {line}"));
     }
 }
 

@@ -16,7 +16,7 @@ use super::{findings, totals};
 use crate::options::data_policy::notes;
 use crate::output::repeats::Repeats;
 use crate::output::status;
-use crate::output::wrap::{WIDTH, keep_first_log, wrapped};
+use crate::output::wrap::{WIDTH, wrapped};
 
 /// Renders the final report of a plan: its outcome, how long nodes were out of rotation, and how to
 /// roll it back.
@@ -95,7 +95,7 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
             }
         }
     }
-    keep_first_log(lines)
+    lines
 }
 
 /// Describes what a paused plan may still do after the command has exited.

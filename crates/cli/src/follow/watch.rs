@@ -25,7 +25,6 @@ use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_model::released_text::split_log;
 use futures_util::stream::BoxStream;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde_json::json;
@@ -368,8 +367,7 @@ async fn plan_response(session: &Session, id: &str) -> Result<PlanResponse, Erro
     session.client.plan(id).await
 }
 
-/// Formats a plan's journal records as progress lines, omitting consecutive duplicates. Quoted logs
-/// are left to the final report.
+/// Formats a plan's journal records as progress lines, omitting consecutive duplicates.
 #[derive(Default)]
 #[cfg_attr(feature = "testing", visibility::make(pub))]
 pub(crate) struct Teller {
@@ -395,7 +393,7 @@ impl Teller {
             .filter(|text| self.previous.as_ref() != Some(text))?;
         let line = records::brief_line(record, self.failure.as_deref(), &mut self.repeats);
         if matches!(&fact, Fact::NodeStatus { to, .. } if to == "Failed") {
-            self.failure = Some(split_log(&description).0);
+            self.failure = Some(description.clone());
         }
         self.previous = Some(description);
         Some(line)

@@ -10,7 +10,6 @@ pub mod term;
 pub(crate) mod wrap;
 
 use aegis_updates_api::Success;
-use aegis_updates_model::released_text::split_log;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::Value;
@@ -73,8 +72,7 @@ fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
     let mut table = borderless_table();
     table.set_header(columns.iter().map(|(heading, _)| *heading));
     for row in list {
-        // A quoted log does not fit in a column.
-        let text = split_log(&last_cell(row)).0;
+        let text = last_cell(row);
         let lines: Vec<_> = text
             .lines()
             .flat_map(|line| wrapped(line, last_width, ""))

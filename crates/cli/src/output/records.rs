@@ -3,7 +3,7 @@
 
 use aegis_updates_api::journal::{RawFact, Record};
 use aegis_updates_cluster::journal::record::actor_name;
-use aegis_updates_model::released_text::{has_cause, split_log};
+use aegis_updates_model::released_text::has_cause;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
@@ -38,13 +38,13 @@ pub fn line(record: &Record) -> String {
     format_line(record, DEFAULT_ACTOR_WIDTH)
 }
 
-/// Like `line`, but omits any quoted log, and `known_cause` if the record gives it as its reason.
+/// Like `line`, but omits `known_cause` if the record gives it as its reason.
 pub(crate) fn brief_line(
     record: &Record,
     known_cause: Option<&str>,
     repeats: &mut Repeats,
 ) -> String {
-    let mut text = split_log(&description(record)).0;
+    let mut text = description(record);
     if let Some(cause) = known_cause {
         text = text.replace(&format!(": {cause}"), "");
     }
@@ -125,15 +125,7 @@ fn description(record: &Record) -> String {
     let local_text = record.fact.to_fact().and_then(|fact| fact.sentence());
     // `told` is the server's description of the fact.
     let text = local_text.or_else(|| record.told.clone());
-    let mut text = text.unwrap_or_else(|| fields(&record.fact));
-    // The failed node's record shows the log. Its plan and the quarantine only repeat it.
-    if record
-        .fact
-        .to_fact()
-        .is_some_and(|fact| fact.about().1.is_none())
-    {
-        text = split_log(&text).0;
-    }
+    let text = text.unwrap_or_else(|| fields(&record.fact));
     match &record.reason {
         Some(reason) if !has_cause(&text, reason) => format!("{text} ({reason})"),
         _ => text,

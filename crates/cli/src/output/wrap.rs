@@ -1,23 +1,4 @@
-//! Wraps messages for the terminal, and sets the logs that they quote apart.
-
-use aegis_updates_model::released_text::split_log;
-
-/// Starts each line of a quoted log.
-pub(crate) const LOG_MARGIN: &str = "│ ";
-
-/// Wraps text at spaces to `width` columns. Continuation lines start with `indent`. A log that the
-/// text quotes follows on lines of its own.
-///
-/// Text in backticks is never split, so that a command can be copied.
-#[cfg_attr(feature = "testing", visibility::make(pub))]
-pub(crate) fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
-    let (cause, log) = split_log(text);
-    let mut lines = wrap_words(&cause, width, indent);
-    let margin = format!("{indent}{LOG_MARGIN}");
-    // Log lines stay whole, so that they can be searched for.
-    lines.extend(log.iter().map(|line| format!("{margin}{line}")));
-    lines
-}
+//! Wraps messages for the terminal.
 
 /// Prepends a wrapped `warning:` line to `text` for each warning.
 pub(crate) fn with_warnings(text: String, cautions: &[String]) -> String {
@@ -28,19 +9,11 @@ pub(crate) fn with_warnings(text: String, cautions: &[String]) -> String {
     cautions.iter().map(caution).collect::<String>() + &text
 }
 
-/// Removes all logs but the first from a screen, on which several messages may report one failure.
-pub(crate) fn keep_first_log(mut lines: Vec<String>) -> Vec<String> {
-    let (mut has_started, mut has_ended) = (false, false);
-    lines.retain(|line| {
-        let is_log = line.trim_start().starts_with(LOG_MARGIN);
-        has_started |= is_log;
-        has_ended |= has_started && !is_log;
-        !(is_log && has_ended)
-    });
-    lines
-}
-
-fn wrap_words(text: &str, width: usize, indent: &str) -> Vec<String> {
+/// Wraps text at spaces to `width` columns. Continuation lines start with `indent`.
+///
+/// Text in backticks is never split, so that a command can be copied.
+#[cfg_attr(feature = "testing", visibility::make(pub))]
+pub(crate) fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut length = 0;
     let mut backticks_left = text.matches('`').count();

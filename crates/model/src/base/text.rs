@@ -1,14 +1,4 @@
 //! Macros for types that are serialized as strings, and helpers that format messages.
-//!
-//! # Logs in failure messages
-//!
-//! New failures quote no log. Those that earlier releases stored quote it like this:
-//!
-//! ```text
-//! n1 failed: exit status 1; last log lines: «FIRST LINE | SECOND LINE»; more of the cause
-//! ```
-//!
-//! A quoted line never contains `»` or ` | `, so `released_text::split_log` can separate the two again.
 
 use anstream::adapter::strip_str;
 
@@ -74,10 +64,6 @@ pub fn format_names(names: &[impl std::borrow::Borrow<str>]) -> String {
     }
 }
 
-pub(crate) const LOG_START: &str = "last log lines: «";
-pub(crate) const LOG_END: char = '»';
-pub(crate) const LOG_SEPARATOR: &str = " | ";
-
 /// Removes terminal escape sequences, such as colour codes, and ASCII control characters other than
 /// whitespace. Each line is handled separately, so an unterminated sequence hides no later line.
 pub fn plain_text(text: &str) -> String {
@@ -88,7 +74,6 @@ pub fn plain_text(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::released_text::split_log;
 
     #[test]
     fn escape_sequences_are_removed_whole() {
@@ -103,15 +88,5 @@ mod tests {
         ] {
             assert_eq!(plain_text(text), expected);
         }
-    }
-
-    #[test]
-    fn embedded_log_is_split_from_its_cause() {
-        let log = "last log lines: «a ¦ b>; c ¦ | d»";
-        let message = format!("n1 exited; {log}; n2 exited; {log} (for 2s)");
-        let (cause, lines) = split_log(&message);
-        assert_eq!(cause, "n1 exited; n2 exited (for 2s)");
-        assert_eq!(lines, ["a ¦ b>; c ¦", "d"]);
-        assert_eq!(split_log("exited; last log lines: «cu").1, ["cu"]);
     }
 }

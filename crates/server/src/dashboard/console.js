@@ -2,7 +2,7 @@
 
 import {
   $, Refused, addView, ask, canOperate, capital, causeOf, complain, describeDaemon, element, few, fill, isUnreachable, line,
-  logExcerpt, person, read, told as formatDuration, track, tracks, withCode, zoneOf,
+  person, read, told as formatDuration, track, tracks, withCode, zoneOf,
 } from "./page.js";
 import { isRoutine, summaryEntries } from "./summary.js";
 
@@ -107,16 +107,13 @@ function dataFindings(plan) {
  */
 function reasons(plan) {
   const tone = plan.nodes.some((node) => node.class) || plan.status === "Failed" ? "bad" : "";
-  const show = (cause, owner) =>
-    element("div", { className: `notice ${tone}` }, element("p", {}, ...withCode(cause)), ...logExcerpt(owner));
+  const show = (cause) => element("div", { className: `notice ${tone}` }, element("p", {}, ...withCode(cause)));
   const failed = plan.nodes.filter((node) => node.class && node.detail);
   const isIncluded = (node) => causeOf(plan).includes(causeOf(node));
   const others = groupNodes(plan, (node) => (failed.includes(node) && !isIncluded(node) ? [causeOf(node)] : []));
-  // The plan's copy of a node's log may be shortened.
-  const withFullLog = failed.find((node) => isIncluded(node) && plan.detail.includes(node.node)) ?? plan;
   return [
-    ...(plan.detail ? [show(causeOf(plan), withFullLog)] : []),
-    ...others.map(([cause, nodes]) => show(`On ${nodes}: ${cause}`, failed.find((node) => causeOf(node) === cause))),
+    ...(plan.detail ? [show(causeOf(plan))] : []),
+    ...others.map(([cause, nodes]) => show(`On ${nodes}: ${cause}`)),
   ];
 }
 

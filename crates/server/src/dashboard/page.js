@@ -105,11 +105,6 @@ const line = (textContent, className = "") => element("p", { textContent, classN
 // What has not changed stays, and with it a selection, the focus, and a click that is under way.
 function fill(parent, children) {
   const old = [...parent.childNodes];
-  // Keep the logs that the user expanded.
-  const expanded = [...parent.querySelectorAll(".excerpt[open]")].map((log) => log.textContent);
-  for (const log of children.flatMap((child) => [...child.querySelectorAll?.(".excerpt") ?? []])) {
-    log.open = expanded.includes(log.textContent);
-  }
   const isSame = old.length === children.length && old.every((child, at) => child.isEqualNode(children[at]));
   if (!isSame) parent.replaceChildren(...children);
 }
@@ -117,19 +112,8 @@ function fill(parent, children) {
 /** @type {(message: string) => (string | Node)[]} Formats the commands and settings that a message marks with backticks. */
 const withCode = (message) => message.split("`").map((part, index) => (index % 2 ? element("code", {}, part) : part));
 
-/** @type {(owner: object, field?: string) => string} Returns a text field in words, without the log that it quotes. */
+/** @type {(owner: object, field?: string) => string} Returns a text field in words, even if it is a code. */
 const causeOf = (owner, field = "detail") => owner[`${field}_parts`]?.cause ?? owner[field] ?? "";
-
-/**
- * @param {?object} owner
- * @param {string} field
- * @returns {Node[]} The log lines that a text field quotes, collapsed, or nothing if it has none.
- */
-function logExcerpt(owner, field = "detail") {
-  const log = owner?.[`${field}_parts`]?.log.join("\n");
-  const parts = [element("summary", {}, "Database log"), element("pre", {}, log)];
-  return log ? [element("div", {}, element("details", { className: "excerpt" }, ...parts))] : [];
-}
 
 function outlook(wait) {
   const when = wait.left_ms ? `In ${told(wait.left_ms)} ` : "";
@@ -159,7 +143,7 @@ function showWaits({ verdict, waits }) {
   const parts = shown.slice(0, WAITS_SHOWN).map((wait, number) => {
     // The headline says the first one already.
     const said = verdict === "attention" && number === 0
-      ? outlook(wait).map((text) => line(text)) : [line(sentence(wait)), ...logExcerpt(wait)];
+      ? outlook(wait).map((text) => line(text)) : [line(sentence(wait))];
     return element("div", {}, ...said, ...wait.help.map(command));
   }).filter((wait) => wait.childNodes.length > 0);
   const more = shown.length - WAITS_SHOWN;
@@ -396,7 +380,7 @@ function showLast({ newest_update: update, not_begun: tried, verdict, progress }
   const tell = (plan, what, owner, field, isSetback) => parts.push(
     element("p", {}, element(isSetback ? "strong" : "span", { textContent: what }), " ",
       element("a", { href: `#${plan}`, textContent: "View steps" })),
-    ...(owner[field] ? [element("p", {}, "Reason: ", ...withCode(causeOf(owner, field))), ...logExcerpt(owner, field)] : []));
+    ...(owner[field] ? [element("p", {}, "Reason: ", ...withCode(causeOf(owner, field)))] : []));
   const ago = ({ ended_ms_ago: ms }) => (ms < 5000 ? "just now" : `${told(ms)} ago`);
   const isShown = !progress && ["ok", "attention"].includes(verdict);
   if (isShown && tried) {
@@ -423,7 +407,6 @@ function showHeader(summary) {
   document.title = `${WORDS[verdict]} · ${cluster}`;
   const [what, ...why] = verdict === "attention" ? causeOf(summary, "headline").split(": ") : [headline];
   if (lost.length) why.push(`${few(lost)} ${lost.length === 1 ? "is" : "are"} unreachable.`);
-  fill($("why-log"), verdict === "attention" ? logExcerpt(waits[0]) : []);
   const isAsked = verdict === "ok" && waits.some((wait) => wait.code === "not_approved");
   const meaning = isAsked ? "An update is awaiting approval. See below." : MEANINGS[verdict];
   const words = { cluster, verdict: WORDS[verdict], what, why: why.join(": "), meaning };
@@ -578,5 +561,5 @@ function addView(show) {
 
 export {
   $, Refused, addView, ask, canOperate, capital, causeOf, complain, describeDaemon, element, few, fill, isUnreachable, line,
-  logExcerpt, person, read, told, track, tracks, withCode, zoneOf,
+  person, read, told, track, tracks, withCode, zoneOf,
 };

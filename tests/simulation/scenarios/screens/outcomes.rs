@@ -407,22 +407,6 @@ fn status_is_not_ok_before_the_cluster_is_formed() {
 }
 
 #[test]
-fn log_of_an_earlier_failure_is_omitted_beneath_an_alarm() {
-    let mut summary = summary(&rolled_back(), true);
-    let detail = "n3 failed: it crashed; last log lines: «first | second»";
-    summary.newest_update.as_mut().unwrap().detail = Some(detail.to_owned());
-    summary.waits.clear();
-    for (verdict, shows_log) in [(Verdict::Ok, true), (Verdict::Attention, false)] {
-        summary.verdict = verdict;
-        for lines in [screen(&summary, false), reasons(&summary)] {
-            let text = lines.join("\n");
-            assert!(text.contains("crashed"), "{text}");
-            assert_eq!(text.contains("│ second"), shows_log, "{text}");
-        }
-    }
-}
-
-#[test]
 fn preview_and_status_estimate_the_same_time() {
     let mut world = form_cluster(1, one_release());
     run_until_step(&mut world, Step::Draining);

@@ -20,12 +20,12 @@ use aegis_updates_cluster::advice::wait_reasons::{Help, ROLLBACK_FAILED, Wait, W
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::released_text::{explain_code, has_cause, split_log};
+use aegis_updates_model::released_text::{explain_code, has_cause};
 
 use crate::output;
 use crate::output::repeats::Repeats;
 use crate::output::term;
-use crate::output::wrap::{WIDTH, keep_first_log, wrapped};
+use crate::output::wrap::{WIDTH, wrapped};
 
 const PROGRESS_BAR_WIDTH: usize = 20;
 /// Maximum number of waits with the same code to print in full. An unreachable rack, for example,
@@ -68,7 +68,7 @@ pub(crate) fn is_coloured() -> bool {
 
 /// Renders the status screen: the verdict, the nodes, and then the waits with their remedies.
 pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
-    let mut lines: Vec<String> = keep_first_log(plain_screen(summary))
+    let mut lines: Vec<String> = plain_screen(summary)
         .iter()
         .map(|line| term::sanitize(line))
         .collect();
@@ -261,12 +261,6 @@ fn last_update_lines(update: &NewestUpdate, waits: &[Wait], is_idle: bool) -> Ve
         }
         _ => format!("{from} → {to}, {ago}, by {by}"),
     };
-    // Beneath an alarm, the log of an earlier failure would be mistaken for the alarm's own.
-    let outcome = if is_idle {
-        outcome
-    } else {
-        split_log(&outcome).0
-    };
     let mut lines = vec![String::new()];
     lines.extend(wrapped(&format!("Last update: {outcome}"), WIDTH, "    "));
     lines.extend(quarantine_notice(update, waits));
@@ -342,7 +336,7 @@ pub(crate) fn reasons(summary: &Summary) -> Vec<String> {
     {
         lines.extend(last_update_lines(update, &summary.waits, is_idle));
     }
-    keep_first_log(lines)
+    lines
 }
 
 /// Returns the reason for the running rollback, if it is automatic or the operator gave one.
@@ -373,7 +367,7 @@ pub(crate) fn explain_plan(response: &Explanation) -> Vec<String> {
         lines.push(String::new());
         lines.extend(sentence(wait));
     }
-    keep_first_log(lines)
+    lines
 }
 
 /// Renders one wait: the condition, how long it has lasted, what happens next and when, and the
