@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
 use aegis_updates_api::summary::{NodeState, Summary, Verdict};
 use aegis_updates_cluster::advice::wait::Wait;
-use aegis_updates_cluster::advice::wait_reasons::{ROLLBACK_FAILED, UNIT_NOT_RELOADED};
+use aegis_updates_cluster::advice::wait_reasons::{
+    PAUSED, ROLLBACK_FAILED, UNIT_NOT_RELOADED, describe_failed_rollback, states_plan_detail,
+};
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::spec::{Binary, Kind};
-use aegis_updates_model::released_text::{explain_code, has_cause, without_shared_cause};
+use aegis_updates_model::released_text::explain_code;
 
 use super::{findings, totals};
 use crate::options::data_policy::notes;
-use crate::output::repeats::Repeats;
 use crate::output::status;
 use crate::output::wrap::{WIDTH, wrapped};
 
@@ -49,18 +50,13 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         PlanStatus::Failed => format!("{id} failed{took}{why}"),
         PlanStatus::Cancelled => format!("{id} was cancelled{took}{why}"),
         // The status screen that is appended below already shows the reason.
-        PlanStatus::Paused
-            if summary
-                .zip(detail.as_ref())
-                .is_some_and(|(summary, why)| has_cause(&summary.headline, why)) =>
-        {
+        PlanStatus::Paused if summary.is_some_and(|it| leads_with_pause(it, plan)) => {
             format!("{id} is paused.")
         }
         PlanStatus::Paused => format!("{id} is paused{why}"),
         status => format!("{id} is {status:?}{why}"),
     };
-    let mut repeats = Repeats::default();
-    let mut lines = wrapped(&repeats.shorten(&outcome_text), WIDTH, "    ");
+    let mut lines = wrapped(&outcome_text, WIDTH, "    ");
     // Until the plan has ended, the figures omit a node that is still out of rotation.
     if plan.ended_at.is_some() {
         lines.extend(totals::rows(plan));
@@ -84,7 +80,7 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
             lines.extend(status::quarantine_notice(update, &summary.waits));
         }
         if !is_done || summary.verdict != Verdict::Ok {
-            let rest = repeats.shorten_summary(&without_outcome(summary, plan));
+            let rest = without_outcome(summary, plan);
             lines.push(String::new());
             lines.extend(status::screen(&rest, false));
         } else {
@@ -98,11 +94,17 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     lines
 }
 
+/// Returns whether the summary's headline, which is its first wait, is the pause of `plan`.
+fn leads_with_pause(summary: &Summary, plan: &Plan) -> bool {
+    let first = summary.waits.first();
+    summary.verdict == Verdict::Attention && first.is_some_and(|it| states_plan_detail(it, plan.id))
+}
+
 /// Describes what a paused plan may still do after the command has exited.
 pub(super) fn pause_outlook(plan: &Plan, summary: Option<&Summary>) -> Option<String> {
     let subject = Some(plan.id.to_string());
     let mut waits = summary?.waits.iter();
-    status::outlook(waits.find(|wait| wait.code == "paused" && wait.subject == subject)?)
+    status::outlook(waits.find(|wait| wait.code == PAUSED && wait.subject == subject)?)
 }
 
 pub(super) fn is_ended_drain(plan: &Plan) -> bool {
@@ -177,11 +179,13 @@ fn without_outcome(summary: &Summary, plan: &Plan) -> Summary {
     if let Some(update) = &mut rest.newest_update {
         update.in_quarantine &= update.plan != plan.id;
     }
+    let mut nodes = plan.nodes.iter();
+    let failed_node = nodes.find(|it| it.status == NodeStatus::NeedsOperator);
+    // A plan's reason includes its node's failure only if the plan has data checks.
+    let has_cause = failed_node.is_none() || plan.data_policy.is_some();
     for wait in &mut rest.waits {
-        if wait.code == ROLLBACK_FAILED
-            && let Some(detail) = &plan.detail
-        {
-            wait.detail = without_shared_cause(&wait.detail, detail).to_owned();
+        if has_cause && wait.code == ROLLBACK_FAILED && wait.subject == Some(plan.id.to_string()) {
+            wait.detail = describe_failed_rollback(plan.id, failed_node.map(|it| &it.node));
         }
     }
     rest

@@ -36,7 +36,6 @@ use super::receipt::concerns;
 use super::{findings, receipt, saved_lists};
 use crate::exit::{Exit, Failure};
 use crate::globals::Format;
-use crate::output::repeats::Repeats;
 use crate::output::term::{erase, note, remark};
 use crate::output::{plan, records, report, status, term};
 use crate::session::{CommandResult, Session};
@@ -372,9 +371,8 @@ async fn plan_response(session: &Session, id: &str) -> Result<PlanResponse, Erro
 #[cfg_attr(feature = "testing", visibility::make(pub))]
 pub(crate) struct Teller {
     previous: Option<String>,
-    /// The last node failure that was printed. The plan's records repeat it.
-    failure: Option<String>,
-    repeats: Repeats,
+    /// The log index of the last node failure that was printed.
+    failure_index: Option<u64>,
     /// A hard fork takes every node down, so it is expected to leave no member for a transfer.
     is_hard_fork: bool,
 }
@@ -391,12 +389,25 @@ impl Teller {
         let description = fact
             .sentence()
             .filter(|text| self.previous.as_ref() != Some(text))?;
-        let line = records::brief_line(record, self.failure.as_deref(), &mut self.repeats);
-        if matches!(&fact, Fact::NodeStatus { to, .. } if to == "Failed") {
-            self.failure = Some(description.clone());
+        let line = match &fact {
+            Fact::PlanStatus { to, .. } if self.follows_failure(record.index, to) => {
+                records::line_without_detail(record)
+            }
+            _ => records::line(record),
+        };
+        if matches!(&fact, Fact::NodeStatus { to, .. } if to == "Failed" || to == "NeedsOperator") {
+            self.failure_index = Some(record.index);
         }
         self.previous = Some(description);
         Some(line)
+    }
+
+    /// Returns whether the plan enters `status` in the log entry of a failure that was printed, or ends
+    /// after one. Its reason then repeats that failure, and the final report has it in full.
+    fn follows_failure(&self, index: u64, status: &str) -> bool {
+        let has_ended = matches!(status, "RolledBack" | "Failed");
+        self.failure_index
+            .is_some_and(|it| it == index || has_ended)
     }
 }
 
@@ -488,7 +499,6 @@ impl EventPrinter {
         }
         self.quiet_since = None;
         if let Ok(summary) = session.client.summary().await {
-            let summary = self.formatter.repeats.shorten_summary(&summary);
             remark(&status::reasons(&summary).join("\n"));
         }
     }

@@ -3,7 +3,6 @@
 pub(crate) mod activation;
 pub(crate) mod plan;
 pub mod records;
-pub(crate) mod repeats;
 pub mod report;
 pub mod status;
 pub mod term;

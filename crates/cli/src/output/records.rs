@@ -2,13 +2,12 @@
 //! record holds one fact and the actor that caused it.
 
 use aegis_updates_api::journal::{RawFact, Record};
+use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::journal::record::actor_name;
-use aegis_updates_model::released_text::has_cause;
 use comfy_table::{ContentArrangement, Table, presets};
 
 use super::{Column, cell};
 use crate::output;
-use crate::output::repeats::Repeats;
 use crate::output::wrap::wrapped;
 
 /// The width at which output is wrapped.
@@ -38,21 +37,17 @@ pub fn line(record: &Record) -> String {
     format_line(record, DEFAULT_ACTOR_WIDTH)
 }
 
-/// Like `line`, but omits `known_cause` if the record gives it as its reason.
-pub(crate) fn brief_line(
-    record: &Record,
-    known_cause: Option<&str>,
-    repeats: &mut Repeats,
-) -> String {
-    let mut text = description(record);
-    if let Some(cause) = known_cause {
-        text = text.replace(&format!(": {cause}"), "");
+/// Like `line`, but omits the reason for a change of a plan's status.
+pub(crate) fn line_without_detail(record: &Record) -> String {
+    let mut fact = record.fact.to_fact();
+    if let Some(Fact::PlanStatus { detail, .. }) = &mut fact {
+        *detail = None;
     }
     format_columns(
         &time(record),
         actor_name(&record.actor),
         DEFAULT_ACTOR_WIDTH,
-        &repeats.shorten(&text),
+        &description(record, fact.as_ref()),
     )
 }
 
@@ -81,7 +76,7 @@ fn format_line(record: &Record, actor_width: usize) -> String {
         &time(record),
         actor_name(&record.actor),
         actor_width,
-        &description(record),
+        &description(record, record.fact.to_fact().as_ref()),
     )
 }
 
@@ -121,14 +116,32 @@ fn time(record: &Record) -> String {
 
 /// Describes a record's fact and reason. If this CLI has no message for the fact, uses the server's
 /// text, or else the fact's name and fields.
-fn description(record: &Record) -> String {
-    let local_text = record.fact.to_fact().and_then(|fact| fact.sentence());
+fn description(record: &Record, fact: Option<&Fact>) -> String {
+    let local_text = fact.and_then(Fact::sentence);
     // `told` is the server's description of the fact.
     let text = local_text.or_else(|| record.told.clone());
     let text = text.unwrap_or_else(|| fields(&record.fact));
     match &record.reason {
-        Some(reason) if !has_cause(&text, reason) => format!("{text} ({reason})"),
+        Some(reason) if !fact.is_some_and(|it| states_reason(it, reason)) => {
+            format!("{text} ({reason})")
+        }
         _ => text,
+    }
+}
+
+/// Returns whether the fact's own message includes `reason`, which the caller gave for its command.
+fn states_reason(fact: &Fact, reason: &str) -> bool {
+    match fact {
+        // These two combine the reason with the operator's name.
+        Fact::Quarantined { .. } => true,
+        Fact::PlanStatus { to, detail, .. } if to == "Paused" => detail.is_some(),
+        Fact::PlanStatus { detail, .. } | Fact::NodeStatus { detail, .. } => {
+            detail.as_deref() == Some(reason)
+        }
+        Fact::NodeMarkedDown { reason: own, .. }
+        | Fact::RollsHeld { reason: own, .. }
+        | Fact::SnapshotAborted { why: own, .. } => own == reason,
+        _ => false,
     }
 }
 
@@ -142,6 +155,7 @@ fn fields(fact: &RawFact) -> String {
 #[cfg(test)]
 mod tests {
     use aegis_updates_model::base::digest::Digest;
+    use aegis_updates_model::base::ids::PlanId;
     use serde_json::json;
 
     use super::*;
@@ -160,6 +174,20 @@ mod tests {
             told_parts: None,
             chain: Digest::of(b""),
             family: None,
+        }
+    }
+
+    #[test]
+    fn reason_is_stated_once() {
+        let status = |to, detail| json!({ "fact": "plan_status", "plan": PlanId(1), "from": "InProgress", "to": to, "detail": detail });
+        for fact in [
+            status("Paused", "too slow (alice)"),
+            status("RollingBack", "too slow"),
+            status("RollingBack", "n1 failed"),
+            json!({ "fact": "rolls_held", "reason": "too slow", "until_wall_ms": 0 }),
+        ] {
+            let text = line(&record("token alice", Some("too slow"), fact));
+            assert_eq!(text.matches("slow").count(), 1, "{text}");
         }
     }
 

@@ -18,7 +18,7 @@ use aegis_updates_model::released_text::explain_code;
 use super::daemon_unit::UnitAction;
 use super::remedy::Remedy;
 use super::wait_reasons;
-use super::wait_reasons::{Wait, describe_plan, target_versions};
+use super::wait_reasons::{PAUSED, Wait, describe_plan, target_versions};
 use crate::state_machine::state::State;
 use crate::state_machine::statements;
 
@@ -76,7 +76,7 @@ pub(crate) fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
 fn review_wait(plan: &Plan, risks: &[Risk]) -> Wait {
     let why = Risk::describe(risks);
     let detail = format!("{} is paused: {why}", describe_plan(plan));
-    Wait::needs_operator("paused", &plan.id, detail)
+    Wait::needs_operator(PAUSED, &plan.id, detail)
         .help(
             "to see the findings",
             format!("aegis-updates plan show {}", plan.id),
@@ -158,7 +158,7 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     {
         detail += &format!("; when resumed, it pauses once more, because {node}'s {judgement}");
     }
-    let mut wait = Wait::needs_operator("paused", &id, detail);
+    let mut wait = Wait::needs_operator(PAUSED, &id, detail);
     let rolls_back = plan.strategy.on_node_failure != OnNodeFailure::Pause && plan.can_roll_back();
     // A node that is merely unhealthy has not failed yet, so its rollback is the most likely.
     let mut statuses = plan.nodes.values().map(|node| &node.status);

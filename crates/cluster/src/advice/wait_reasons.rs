@@ -41,6 +41,9 @@ pub const DATA_LOST: &str = "data_lost";
 pub const DATA_LOSS_PENDING: &str = "data_loss_pending";
 /// The code of the wait for a failing node that is not being rolled back.
 pub(crate) const NOT_ROLLED_BACK: &str = "not_rolled_back";
+/// The code of the wait for a paused plan.
+pub const PAUSED: &str = "paused";
+const ROLLBACK_NOTICE: &str = "rollback_notice";
 /// The code of the wait that reports why the last rollback failed.
 pub const ROLLBACK_FAILED: &str = "rollback_failed";
 
@@ -309,12 +312,17 @@ pub(crate) fn slot_holder_unreachable(node: &NodeName) -> Wait {
 /// The plan is about to roll back, and an operator can still prevent that.
 pub(crate) fn rollback_notice(plan: &Plan) -> Wait {
     let why = plan.detail.as_deref().unwrap_or("quorum was lost");
-    Wait::transient("rollback_notice", &plan.id, why)
+    Wait::transient(ROLLBACK_NOTICE, &plan.id, why)
         .then("every updated node is rolled back")
         .help(
             "to prevent the rollback",
             format!("aegis-updates plan pause {}", plan.id),
         )
+}
+
+/// Returns whether `wait` includes the reason for the status of the active plan `id`.
+pub fn states_plan_detail(wait: &Wait, id: PlanId) -> bool {
+    [PAUSED, ROLLBACK_NOTICE].contains(&wait.code.as_str()) && wait.subject == Some(id.to_string())
 }
 
 /// The plan's release is irreversible, so a rollback is or will become impossible.
@@ -349,15 +357,24 @@ pub(crate) fn rollback_failed(plan: &Plan) -> Option<Wait> {
         .nodes
         .iter()
         .find_map(|(name, node)| match &node.status {
-            progress::Status::NeedsOperator { detail, .. } => {
-                Some(format!("the rollback ({id}) failed on {name}: {detail}"))
-            }
+            progress::Status::NeedsOperator { detail, .. } => Some(format!(
+                "{}: {detail}",
+                describe_failed_rollback(id, Some(name))
+            )),
             _ => None,
         });
     let overall = plan_detail(plan).filter(|_| is_rollback);
-    let detail =
-        on_node.or_else(|| overall.map(|why| format!("the rollback ({id}) failed: {why}")))?;
+    let detail = on_node
+        .or_else(|| overall.map(|why| format!("{}: {why}", describe_failed_rollback(id, None))))?;
     Some(Wait::offer(ROLLBACK_FAILED, &id, detail))
+}
+
+/// States that a rollback failed, without the cause.
+pub fn describe_failed_rollback(id: PlanId, node: Option<&NodeName>) -> String {
+    match node {
+        Some(node) => format!("the rollback ({id}) failed on {node}"),
+        None => format!("the rollback ({id}) failed"),
+    }
 }
 
 pub(crate) fn needs_operator(node: &NodeName, why: &str) -> Wait {

@@ -364,32 +364,6 @@ fn attention_screen_shows_what_follows_its_headline() {
 }
 
 #[test]
-fn long_cause_is_printed_once_per_stream() {
-    let cause = format!("HELD{}", " because it was the primary".repeat(4));
-    let world = mixed();
-    let mut plan = ended(&world).unwrap();
-    plan.detail = Some(format!("n3 failed: {cause}; database log: /log"));
-    let mut summary = summary(&world, true);
-    summary.headline = format!("n3 is unhealthy: no process; {cause} (for 4 s)");
-    summary.newest_update.as_mut().unwrap().detail = plan.detail.clone();
-    let mut teller = Teller::default();
-    let progress = world.oracle.journal.iter().filter_map(|record| {
-        let mut record = Record::from(record);
-        *record.fact.fields.get_mut("detail")? = cause.as_str().into();
-        record.reason = None;
-        teller.tell(&record)
-    });
-    for lines in [
-        progress.collect(),
-        receipt(&plan, Some(&summary)),
-        screen(&summary, false),
-    ] {
-        let text = lines.join("\n");
-        assert_eq!(text.matches("HELD").count(), 1, "{text}");
-    }
-}
-
-#[test]
 fn status_is_not_ok_before_the_cluster_is_formed() {
     let inputs = SummaryInputs {
         cluster: "c".to_owned(),

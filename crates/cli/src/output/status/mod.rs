@@ -16,14 +16,15 @@ use std::io::IsTerminal as _;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::Explanation;
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
-use aegis_updates_cluster::advice::wait_reasons::{Help, ROLLBACK_FAILED, Wait, WaitKind};
+use aegis_updates_cluster::advice::wait_reasons::{
+    Help, ROLLBACK_FAILED, Wait, WaitKind, states_plan_detail,
+};
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::released_text::{explain_code, has_cause};
+use aegis_updates_model::released_text::explain_code;
 
 use crate::output;
-use crate::output::repeats::Repeats;
 use crate::output::term;
 use crate::output::wrap::{WIDTH, wrapped};
 
@@ -90,7 +91,6 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
 }
 
 fn plain_screen(summary: &Summary) -> Vec<String> {
-    let summary = &Repeats::default().shorten_summary(summary);
     let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     lines.extend(rollback_reason(summary));
     lines.push(String::new());
@@ -317,7 +317,6 @@ fn unquarantine_command(update: &NewestUpdate) -> String {
 /// Renders the output of `explain` for the whole cluster.
 #[cfg_attr(feature = "testing", visibility::make(pub))]
 pub(crate) fn reasons(summary: &Summary) -> Vec<String> {
-    let summary = &Repeats::default().shorten_summary(summary);
     let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     let is_idle = summary.waits.is_empty() && summary.verdict == Verdict::Ok;
     if is_idle {
@@ -357,9 +356,10 @@ fn rollback_reason(summary: &Summary) -> Vec<String> {
 /// Renders the output of `explain` for one plan.
 pub(crate) fn explain_plan(response: &Explanation) -> Vec<String> {
     let status = output::cell(&response.status);
-    let is_listed = |why: &&String| response.waits.iter().any(|it| has_cause(&it.detail, why));
+    let mut waits = response.waits.iter();
+    let is_listed = waits.any(|it| states_plan_detail(it, response.plan));
     let why = response.detail.as_deref().map(explain_code);
-    let why = why.as_ref().filter(|why| !is_listed(why));
+    let why = why.filter(|_| !is_listed);
     let why = why.map(|why| format!(": {why}"));
     let heading = format!("{} is {status}{}", response.plan, why.unwrap_or_default());
     let mut lines = wrapped(&heading, WIDTH, "    ");
