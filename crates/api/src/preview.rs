@@ -31,7 +31,6 @@ use aegis_updates_model::plans::estimate::{self, Pace};
 use aegis_updates_model::plans::origins;
 use aegis_updates_model::plans::spec::{Release, Spec};
 use aegis_updates_model::plans::strategy::{Order, Strategy};
-use aegis_updates_model::released_text;
 
 use crate::member::{Preview, PreviewNode};
 
@@ -153,9 +152,7 @@ fn cautions(
     release: Option<&Release>,
     strategy: &Strategy,
 ) -> Vec<String> {
-    let mut cautions = attention::start_warnings(state, view);
-    // The operator is following that advice.
-    cautions.retain(|it| !(strategy.allow_downgrade && released_text::advises_downgrade(it)));
+    let mut cautions = attention::start_warnings(state, view, strategy.allow_downgrade);
     if strategy.hard_fork {
         let caution = "all nodes stop before any node restarts, so the database is unavailable during that time";
         cautions.insert(0, caution.to_owned());

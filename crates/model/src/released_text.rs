@@ -5,11 +5,6 @@
 
 use crate::plans::review::REVIEW_PAUSE;
 
-/// Returns whether a host's `Remarks::problem` only advises a downgrade of other nodes.
-pub fn advises_downgrade(problem: &str) -> bool {
-    problem.contains("would undo this node's rollback. To change it back, run")
-}
-
 /// Returns the sentence for a plan's detail that is stored as a code, and any other detail as it is.
 pub fn explain_code(detail: &str) -> String {
     if detail == REVIEW_PAUSE {
@@ -20,14 +15,4 @@ pub fn explain_code(detail: &str) -> String {
         Some(node) => format!("a loss of data was reported on {node}"),
         None => detail.to_owned(),
     }
-}
-
-/// Returns the failing check in a host's `Remarks::problem`, without its cause.
-pub fn failing_check(problem: &str) -> &str {
-    problem.split_once(": ").map_or(problem, |(check, _)| check)
-}
-
-/// Returns whether a message embeds the stored `cause`.
-pub fn has_cause(message: &str, cause: &str) -> bool {
-    message.contains(cause)
 }

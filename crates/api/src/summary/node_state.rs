@@ -3,8 +3,8 @@
 use aegis_updates_cluster::advice::wait_reasons;
 use aegis_updates_cluster::state_machine::restart::version_of;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::fleet::problem::ProblemKind;
 use aegis_updates_model::plans::progress;
-use aegis_updates_model::released_text::failing_check;
 
 use super::NodeState;
 use crate::member::OtherVersion;
@@ -29,8 +29,8 @@ impl NodeState {
         let is_serving = doing == SERVING;
         let awaits_report = doing == NO_REPORT;
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
-        let doing = match failing_soak_check(node, hosts, state) {
-            Some(failed_check) => format!("serving, but {failed_check}"),
+        let doing = match soak_problem(node, hosts, state) {
+            Some(problem) => format!("serving, but {}", problem.summary()),
             None if is_unhealthy_before_drain(node, state) => format!("unhealthy; {doing}"),
             None => doing,
         };
@@ -127,8 +127,8 @@ fn is_unhealthy_before_drain(node: &Node, state: &State) -> bool {
     is_undisrupted && node.reachable && node.healthy == Some(false)
 }
 
-/// Returns the check from the host's own configuration that is failing while the node soaks.
-fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
+/// Returns the problem that the host reports while the node soaks, such as a failing check.
+fn soak_problem<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a ProblemKind> {
     let progress = state.active_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = Some(progress::Step::Soaking);
     let is_soaking = matches!(&progress.status, progress::Status::Updating { step: current_step } if *current_step == step);
@@ -138,7 +138,7 @@ fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Optio
         .sample
         .as_ref()?;
     // `explain` shows the cause.
-    sample.remarks.problem.as_deref().map(failing_check)
+    sample.remarks.problem_kind.as_ref()
 }
 
 /// Describes a node from its health alone, and returns how long it has been in that state. Used

@@ -20,11 +20,10 @@ use aegis_updates_model::plans::plan::{Direction, Plan, Status};
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::{Binary, Kind};
 use aegis_updates_model::plans::strategy::Strategy;
-use aegis_updates_model::released_text;
 
 use super::remedy::Remedy;
 use super::wait::{CLIENTS_SHUT_OUT, Help, Wait, WaitKind};
-use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST};
+use super::wait_reasons::{DATA_LOSS_PENDING, DATA_LOST, DATABASE_DOWN, HOST_TROUBLE};
 use super::{degraded, paused};
 use crate::state_machine::commands::plan::roll_back_plan::targets;
 use crate::state_machine::plan_start::{check_no_conflict, check_ready_to_start};
@@ -41,21 +40,15 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
     let missing: Vec<Wait> = missing.collect();
     // These two describe the same condition, without a remedy.
     waits.retain(|wait| {
-        !matches!(wait.code.as_str(), "host_trouble" | "out_of_balancer")
+        !matches!(wait.code.as_str(), HOST_TROUBLE | "out_of_balancer")
             || missing.iter().all(|other| other.subject != wait.subject)
     });
     let lost = nodes().filter_map(|node| lost_wait(state, view, node));
     waits.splice(0..0, missing.into_iter().chain(lost));
     for name in state.nodes.keys() {
-        if let Some(cause) = sample(view, name).and_then(|it| it.remarks.fence_cause)
-            && let cause = cause.to_string()
-            && !waits
-                .iter()
-                .filter(|it| it.kind != WaitKind::Passing)
-                .any(|it| {
-                    it.subject.as_deref() == Some(name.as_str())
-                        && released_text::has_cause(&it.detail, &cause)
-                })
+        if let Some(sample) = sample(view, name)
+            && let Some(cause) = sample.remarks.fence_cause
+            && !waits.iter().any(|it| states_fence(it, name, sample))
         {
             // The plan's own wait has the commands.
             waits.push(Wait::transient(
@@ -65,6 +58,19 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
             ));
         }
     }
+}
+
+/// Returns whether a wait that `status` shows quotes the remark to which the host has added its fence.
+/// That is the problem of a healthy database, and otherwise its health error.
+fn states_fence(wait: &Wait, name: &NodeName, sample: &Sample) -> bool {
+    let quotes_remark = match wait.code.as_str() {
+        HOST_TROUBLE | DATA_MISSING => sample.healthy,
+        DATABASE_DOWN => !sample.healthy,
+        _ => false,
+    };
+    quotes_remark
+        && wait.kind != WaitKind::Passing
+        && wait.subject.as_deref() == Some(name.as_str())
 }
 
 /// Describes the losses that the hosts have not reported yet, so no operator can acknowledge them.

@@ -41,6 +41,9 @@ pub const DATA_LOST: &str = "data_lost";
 pub const DATA_LOSS_PENDING: &str = "data_loss_pending";
 /// The code of the wait for a failing node that is not being rolled back.
 pub(crate) const NOT_ROLLED_BACK: &str = "not_rolled_back";
+pub(super) const DATABASE_DOWN: &str = "database_down";
+pub(super) const DRIFTED: &str = "drifted";
+pub(super) const HOST_TROUBLE: &str = "host_trouble";
 /// The code of the wait for a paused plan.
 pub const PAUSED: &str = "paused";
 const ROLLBACK_NOTICE: &str = "rollback_notice";
@@ -466,13 +469,13 @@ pub(crate) fn state_diverged(node: &NodeName) -> Wait {
 #[cfg_attr(feature = "testing", visibility::make(pub))]
 pub(crate) fn database_down(node: &NodeName, why: &str) -> Wait {
     let detail = format!("the database on {node} is unhealthy: {why}");
-    Wait::needs_operator("database_down", node, detail)
+    Wait::needs_operator(DATABASE_DOWN, node, detail)
         .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
 }
 
 pub(crate) fn drifted(node: &NodeName, problem: &str) -> Wait {
     let detail = format!("{node} was changed outside aegis-updates: {problem}");
-    Wait::needs_operator("drifted", node, detail).help(
+    Wait::needs_operator(DRIFTED, node, detail).help(
         "if the change was intended",
         format!("aegis-updates node accept {node}"),
     )
@@ -480,7 +483,7 @@ pub(crate) fn drifted(node: &NodeName, problem: &str) -> Wait {
 
 /// `problem` is the host's own message, which includes the remedy.
 pub(crate) fn host_trouble(node: &NodeName, problem: &str) -> Wait {
-    Wait::needs_operator("host_trouble", node, format!("{node}: {problem}"))
+    Wait::needs_operator(HOST_TROUBLE, node, format!("{node}: {problem}"))
 }
 
 #[cfg_attr(feature = "testing", visibility::make(pub))]

@@ -14,6 +14,7 @@ use aegis_updates_host_os::{
 };
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::HookName;
+use aegis_updates_model::fleet::problem::{HostProblem, ProblemKind};
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind, Restore};
 use serde::{Deserialize, Serialize};
@@ -82,10 +83,10 @@ pub struct HookRunner {
     /// The node's name.
     pub(super) node: String,
     config_loader: ConfigLoader,
-    /// The failure message from the latest run of the checks.
-    check_failure: Mutex<Option<String>>,
+    /// The failure from the latest run of the checks.
+    check_failure: Mutex<Option<HostProblem>>,
     /// When and why the `after_undrain` hook last failed, until it succeeds.
-    undrain_failure: Mutex<Option<(Instant, String)>>,
+    undrain_failure: Mutex<Option<(Instant, HostProblem)>>,
     /// Whether the plan's `after` hooks have succeeded. The checks run repeatedly, and the hooks
     /// must not run with them each time.
     after_hooks_done: Mutex<bool>,
@@ -130,7 +131,7 @@ impl HookRunner {
 
     /// Returns a problem to report to the operator: a failing check during the soak, or a failed
     /// `after_undrain` hook.
-    pub(crate) fn problem(&self, step: Option<Step>) -> Option<String> {
+    pub(crate) fn problem(&self, step: Option<Step>) -> Option<HostProblem> {
         let check_failure = || self.check_failure.locked().clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
         check_failure.or_else(|| {
@@ -263,16 +264,20 @@ impl HookRunner {
             .await;
         let why = result
             .err()
-            .map(|why| format!("hook after_undrain failed: {why:#}"));
+            .map(|why| ProblemKind::UndrainHookFailed.because(&format!("{why:#}")));
         if let Some(why) = &why {
-            tracing::warn!(why, "failed to announce that this node is back in rotation");
+            tracing::warn!(
+                why = why.text.as_str(),
+                "failed to announce that this node is back in rotation"
+            );
         }
         *self.undrain_failure.locked() = why.map(|why| (Instant::now(), why));
     }
 
     /// Retries a failed `after_undrain` hook in the background, if a retry is due.
     pub(crate) fn retry_undrain_hook(self: &Arc<Self>) {
-        let is_due = |failure: &(Instant, String)| failure.0.elapsed() >= UNDRAIN_RETRY_INTERVAL;
+        let is_due =
+            |failure: &(Instant, HostProblem)| failure.0.elapsed() >= UNDRAIN_RETRY_INTERVAL;
         if self.undrain_failure.locked().as_ref().is_some_and(is_due) {
             let runner = Arc::clone(self);
             tokio::spawn(async move {
@@ -291,24 +296,32 @@ impl HookRunner {
 
     /// Runs the configured checks and returns the first failure. A failed `after_undrain` hook
     /// counts as a transient failure.
-    async fn run_checks(&self, time_limit: Millis) -> Result<(), (FailureKind, String)> {
+    async fn run_checks(&self, time_limit: Millis) -> Result<(), (FailureKind, HostProblem)> {
         if let Some((_, why)) = self.undrain_failure.locked().clone() {
             return Err((FailureKind::Transient, why));
         }
-        let (checks, _) = self
-            .load_config()
-            .await
-            .map_err(|why| (FailureKind::Transient, format!("{why:#}")))?;
+        let (checks, _) = self.load_config().await.map_err(|why| {
+            (
+                FailureKind::Transient,
+                HostProblem::other(format!("{why:#}")),
+            )
+        })?;
         for (name, check) in &checks {
             let result = check.run(&self.node, time_limit.as_duration()).await;
             result.map_err(|check_failure| match check_failure {
                 CheckFailure::Failed(why) => (
                     FailureKind::Permanent,
-                    format!("check {name} failed: {why}"),
+                    ProblemKind::CheckFailed {
+                        check: name.clone(),
+                    }
+                    .because(&why),
                 ),
                 CheckFailure::Unknown(why) => (
                     FailureKind::Transient,
-                    format!("check {name} returned no result: {why}"),
+                    ProblemKind::CheckInconclusive {
+                        check: name.clone(),
+                    }
+                    .because(&why),
                 ),
             })?;
         }
@@ -332,7 +345,7 @@ impl Executor {
             result.as_ref().err().map(|(_, why)| why.clone());
         result
             .map(|()| EffectOutput::Nothing)
-            .map_err(|(kind, why)| Failure::new(kind, why))
+            .map_err(|(kind, why)| Failure::new(kind, why.text))
     }
 }
 
@@ -362,7 +375,8 @@ mod tests {
         let loader = move || Ok((Checks::default(), hooks.clone()));
         let runner = HookRunner::new("n1".to_owned(), Arc::new(loader));
         let long_ago = Instant::now() - UNDRAIN_RETRY_INTERVAL;
-        *runner.undrain_failure.locked() = Some((long_ago, "it failed".to_owned()));
+        *runner.undrain_failure.locked() =
+            Some((long_ago, ProblemKind::UndrainHookFailed.because("exit 1")));
         runner.retry_undrain_hook();
         // On this single-threaded runtime, the retry task cannot start until this task yields, so
         // the drain gets the lock first.

@@ -12,6 +12,7 @@ use aegis_updates_host_os::{
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::fleet::observation::Database;
+use aegis_updates_model::fleet::problem::{HostProblem, ProblemKind};
 use aegis_updates_model::fleet::view::{Remarks, Sample};
 use aegis_updates_node::host_machine::{HealthProbe, Ledger};
 
@@ -229,6 +230,29 @@ impl Executor {
         let replication = probe.replication.as_ref().filter(|_| healthy);
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
         let drift = probe.manager.drift.clone();
+        let missing_data = ledger.missing_data.as_ref();
+        let process_problem = || {
+            probe
+                .manager
+                .other_program
+                .clone()
+                .or(drift.filter(|_| !self.link.will_apply_drift()))
+                .or(probe.manager.problem.clone())
+                .or(hold.clone())
+        };
+        // Only one problem is reported, so these are in order of priority.
+        let problem = error_while_healthy
+            .clone()
+            .or(missing_data.map(|why| format!("{why}; the node stays out of rotation")))
+            .or(probe.process_error.clone())
+            .or_else(|| self.protector.as_ref()?.secrets.import_problem())
+            .or(due_import)
+            .map(HostProblem::other)
+            .or(lag.map(|why| ProblemKind::NotCaughtUp.because(why)))
+            .or_else(|| process_problem().map(HostProblem::other))
+            .or_else(|| self.hook_runner.problem(ledger.step()))
+            .or_else(|| self.follower.as_ref()?.problem())
+            .or_else(|| switch.stale_poll_warning().map(HostProblem::other));
         Sample {
             replication: probe.replication.clone(),
             has_response: probe.has_response,
@@ -256,7 +280,12 @@ impl Executor {
                     let mut parts = vec![detail.clone()];
                     parts.extend(probe.manager.failure.clone());
                     parts.extend(hold.clone());
-                    parts.extend(self.follower.as_ref().and_then(|it| it.problem()));
+                    parts.extend(
+                        self.follower
+                            .as_ref()
+                            .and_then(|it| it.problem())
+                            .map(|it| it.text),
+                    );
                     // During a step or a start lock, the daemon starts the database itself.
                     if hold.is_none() && ledger.step().is_none() && !probe.manager.is_start_locked {
                         parts.extend(self.process.start_advice());
@@ -276,23 +305,8 @@ impl Executor {
                 peers: self.read_peers(probe).await,
                 is_problem_passing: false,
                 fence_cause: None,
-                // Only one problem is reported, so these are in order of priority.
-                problem: error_while_healthy
-                    .or(ledger
-                        .missing_data
-                        .as_ref()
-                        .map(|why| format!("{why}; the node stays out of rotation")))
-                    .or(probe.process_error.clone())
-                    .or_else(|| self.protector.as_ref()?.secrets.import_problem())
-                    .or(due_import)
-                    .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
-                    .or(probe.manager.other_program.clone())
-                    .or(drift.filter(|_| !self.link.will_apply_drift()))
-                    .or(probe.manager.problem.clone())
-                    .or(hold)
-                    .or_else(|| self.hook_runner.problem(ledger.step()))
-                    .or_else(|| self.follower.as_ref()?.problem())
-                    .or_else(|| switch.stale_poll_warning()),
+                problem_kind: problem.as_ref().map(|it| it.kind.clone()),
+                problem: problem.map(|it| it.text),
                 rehearsal: self
                     .protector
                     .as_ref()

@@ -7,6 +7,7 @@ use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::fleet::problem::ProblemKind;
 use aegis_updates_node::shared_binary::Obstacle;
 
 #[derive(Debug, Clone)]
@@ -46,6 +47,13 @@ pub(crate) enum Cause {
 }
 
 impl Problem {
+    pub(crate) const fn kind(&self) -> ProblemKind {
+        match self {
+            Self::HeldBack { .. } => ProblemKind::SharedBinaryHeldBack,
+            _ => ProblemKind::Other,
+        }
+    }
+
     pub(crate) fn describe(&self, shared: &Path) -> String {
         let quote = |path: &Path| shell_quote(&path.to_string_lossy());
         let attributes = shared.metadata().map_or_else(

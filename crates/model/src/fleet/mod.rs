@@ -16,5 +16,6 @@ pub mod intent;
 pub mod label;
 pub mod node;
 pub mod observation;
+pub mod problem;
 pub mod spread;
 pub mod view;

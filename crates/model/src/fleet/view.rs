@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use super::ca_rotation;
 use super::disk::DiskFault;
 use super::group::Group;
+use super::problem::ProblemKind;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, MemberId, NodeName};
@@ -110,6 +111,9 @@ pub struct Remarks {
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
+    /// The kind of that problem. Null if there is none, or if `fence_cause` is the only one.
+    #[serde(rename = "trouble_kind")]
+    pub problem_kind: Option<ProblemKind>,
     /// Whether the host will end that problem itself.
     pub is_problem_passing: bool,
     /// Whether exported secrets wait for an operator to unseal the vault.

@@ -16,12 +16,12 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::fleet::problem::ProblemKind;
 use aegis_updates_model::fleet::view::ClusterView;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::Kind;
-use aegis_updates_model::released_text::advises_downgrade;
 
 use self::nodes::{changed_settings, node_wait, observe_only_wait, reload_waits, settings_wait};
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
@@ -29,7 +29,7 @@ use self::versions::{failed_rollback_wait, mixed_versions_wait};
 use super::daemon_unit::name_shared_instances;
 use super::hosts::unreachable_wait;
 use super::remedy::Remedy;
-use super::wait_reasons::{Help, Wait, WaitKind};
+use super::wait_reasons::{DRIFTED, HOST_TROUBLE, Help, Wait, WaitKind};
 use super::{
     data_advice, degraded, delays, down_hosts, failed_nodes, group_problems, outage, paused,
     replaced_binaries, unreadable_data, wait_reasons,
@@ -130,8 +130,20 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     // A rollback is safer than the downgrade that a host advises for its neighbours.
     let mut helps = waits.iter().flat_map(|wait| &wait.help);
     let can_roll_back = helps.any(|help| matches!(help.remedy, Some(Remedy::Rollback(_))));
-    waits.sort_by_key(|wait| (wait.kind, can_roll_back && advises_downgrade(&wait.detail)));
+    let is_deferred = |wait: &Wait| {
+        can_roll_back
+            && [HOST_TROUBLE, DRIFTED].contains(&wait.code.as_str())
+            && host_advises_downgrade(view, wait)
+    };
+    waits.sort_by_key(|wait| (wait.kind, is_deferred(wait)));
     waits
+}
+
+/// Returns whether the wait concerns a node whose host advises a downgrade of other nodes.
+fn host_advises_downgrade(view: &ClusterView, wait: &Wait) -> bool {
+    let node: Option<NodeName> = wait.subject.as_ref().and_then(|name| name.parse().ok());
+    let sample = node.and_then(|name| view.fresh_sample(&name));
+    sample.is_some_and(|it| it.remarks.problem_kind == Some(ProblemKind::SharedBinaryHeldBack))
 }
 
 /// Adds a notice for each active irreversible plan. Past the point of no return, it also removes
@@ -285,12 +297,16 @@ pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
 }
 
 /// Returns the warnings to show an operator before a plan starts.
-pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
+pub fn start_warnings(state: &State, view: &ClusterView, allows_downgrade: bool) -> Vec<String> {
     let node_waits = state
         .nodes
         .values()
         .filter_map(|node| node_wait(state, view, node));
-    let urgent = node_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);
+    // With `--allow-downgrade`, the operator is following that advice.
+    let is_followed = |wait: &Wait| {
+        allows_downgrade && wait.code == HOST_TROUBLE && host_advises_downgrade(view, wait)
+    };
+    let urgent = node_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson && !is_followed(wait));
     let approval_warning = match approvals::required_count(state) {
         0 => None,
         1 => Some("the plan needs one approval from another approver to start".to_owned()),

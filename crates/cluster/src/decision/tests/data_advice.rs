@@ -9,9 +9,11 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::shut_out::FenceCause;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::node::ReportedResult;
 use aegis_updates_model::fleet::observation::{Database, IntentResult};
+use aegis_updates_model::fleet::problem::ProblemKind;
 use aegis_updates_model::fleet::view::{Liveness, Sample};
 use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 use aegis_updates_model::plans::plan::{Direction, Status};
@@ -20,7 +22,7 @@ use aegis_updates_model::plans::spec::{Kind, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 
 use super::fixture::{Fixture, PLAN, name};
-use crate::advice::attention::explain;
+use crate::advice::attention::{explain, start_warnings};
 use crate::advice::data_advice::add_rollback_flags;
 use crate::advice::remedy::Remedy;
 use crate::advice::wait::{Wait, WaitKind};
@@ -228,11 +230,33 @@ fn rollback_of_the_other_roll_precedes_a_downgrade_and_a_new_roll() {
     rollback.rolls_back = Some(second.id);
     fixture.state.plans.insert(second);
     fixture.state.plans.insert(rollback);
-    let problem = "a start would undo this node's rollback. To change it back, run a downgrade";
+    let problem = "any wording";
+    sample(&mut fixture, 2).remarks.problem_kind = Some(ProblemKind::SharedBinaryHeldBack);
     sample(&mut fixture, 2).remarks.problem = Some(problem.to_owned());
     let waits = explain(&fixture.state, &fixture.view);
     assert_eq!(commands(&waits[0]), ["rollback p-1", "roll 1.1.0"]);
     assert!(waits[1].detail.ends_with(problem), "{waits:#?}");
+    for allows_downgrade in [false, true] {
+        let warnings = start_warnings(&fixture.state, &fixture.view, allows_downgrade);
+        let is_warned = warnings.iter().any(|it| it.ends_with(problem));
+        assert_eq!(is_warned, !allows_downgrade, "{warnings:?}");
+    }
+}
+
+#[test]
+fn fence_is_explained_once() {
+    for cause in [FenceCause::Unverified, FenceCause::Checking] {
+        for healthy in [true, false] {
+            let mut fixture = cluster(3, Status::Completed);
+            sample(&mut fixture, 2).healthy = healthy;
+            cause.add_to(sample(&mut fixture, 2));
+            let waits = explain(&fixture.state, &fixture.view);
+            let stated = waits
+                .iter()
+                .filter(|it| it.detail.contains(&cause.to_string()));
+            assert_eq!(stated.count(), 1, "{waits:#?}");
+        }
+    }
 }
 
 #[test]

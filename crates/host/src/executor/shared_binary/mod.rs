@@ -13,6 +13,7 @@ use aegis_updates_host_release::install_running_binary;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::fleet::problem::HostProblem;
 use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_model::plans::version::is_below;
 use aegis_updates_node::host_machine::HealthProbe;
@@ -62,8 +63,11 @@ struct Survey {
 }
 
 impl Follower {
-    pub(crate) fn problem(&self) -> Option<String> {
-        Some(self.problem.borrow().as_ref()?.describe(&self.path))
+    pub(crate) fn problem(&self) -> Option<HostProblem> {
+        self.problem.borrow().as_ref().map(|problem| HostProblem {
+            kind: problem.kind(),
+            text: problem.describe(&self.path),
+        })
     }
 
     pub(crate) fn is_between_plans(&self) -> bool {
