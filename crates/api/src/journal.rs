@@ -222,7 +222,7 @@ impl From<&record::Record> for Record {
             // A fact is always an object with a `fact` tag, so this cannot fail.
             fact: serde_json::from_value(record.fact_json()).unwrap_or_default(),
             family: Family::from_fact(&record.fact),
-            told_parts: told.as_deref().and_then(MessageParts::of),
+            told_parts: None,
             told,
             chain: record.chain,
         }

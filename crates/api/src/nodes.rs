@@ -214,9 +214,8 @@ impl Node {
             watched: node.observe_only,
             marked_down: node.marked_down.as_ref().map(|mark| mark.reason.clone()),
             losses: node.losses.clone(),
-            unwell_parts: sample
-                .and_then(|it| MessageParts::of(it.remarks.unhealthy_reason.as_ref()?)),
-            trouble_parts: sample.and_then(|it| MessageParts::of(it.remarks.problem.as_ref()?)),
+            unwell_parts: None,
+            trouble_parts: None,
             remarks: sample
                 .map(|sample| sample.remarks.clone())
                 .unwrap_or_default(),

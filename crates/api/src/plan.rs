@@ -21,6 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_cluster::advice::attention::check_pending_plan;
 use aegis_updates_cluster::advice::message::MessageParts;
+use aegis_updates_cluster::advice::wait_reasons::{plan_detail, risks_before_start};
 use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_cluster::state_machine::{approvals, plan_losses};
@@ -37,7 +38,7 @@ use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::{Progress, Step};
-use aegis_updates_model::plans::review::Risk;
+use aegis_updates_model::plans::review::{REVIEW_PAUSE, Risk};
 use aegis_updates_model::plans::spec::{Binary, Kind, Release};
 use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::plans::{plan, progress, version};
@@ -248,7 +249,11 @@ impl Plan {
         let approvals =
             approvals.filter(|approval| !is_unexecuted || valid_approvals.contains(approval));
         let (approvals_needed, approvals_missing) = required_approvals(plan, state);
-        let detail = aegis_updates_cluster::advice::wait_reasons::plan_detail(plan);
+        let reason = plan_detail(plan);
+        let (detail, detail_parts) = match risks_before_start(plan)[..] {
+            [Risk::RollbackLoss] => (Some(REVIEW_PAUSE.to_owned()), reason.map(MessageParts::new)),
+            _ => (reason, None),
+        };
         Self {
             id: plan.id,
             version: release.map(|release| release.version.to_string()),
@@ -288,7 +293,7 @@ impl Plan {
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
             failure: crate::scopes::failure(state, plan),
             turned_for: plan.rollback.as_ref().map(|cause| cause.class),
-            detail_parts: detail.as_deref().and_then(MessageParts::of),
+            detail_parts,
             detail,
             cost: plan.cost,
             took_ms: plan
@@ -311,6 +316,12 @@ impl Plan {
             self.binary_url.clone()?,
             self.sha256?,
         ))
+    }
+
+    /// Returns the reason for the plan's status in words, even if `detail` is a code.
+    pub fn reason(&self) -> Option<&str> {
+        let words = self.detail_parts.as_ref().map(|parts| &parts.cause);
+        words.or(self.detail.as_ref()).map(String::as_str)
     }
 
     /// Returns the text that an approver signs. A client builds it from the plan that it reviewed,
@@ -379,7 +390,7 @@ impl PlanNode {
             for_ms: state.run_ms().saturating_sub(progress.since_run_ms),
             class,
             detail: detail.cloned(),
-            detail_parts: detail.and_then(|it| MessageParts::of(it)),
+            detail_parts: None,
             in_hand: node.is_some_and(|node| node.slot.is_some()),
             version: node.and_then(|node| node.database.version.clone()),
             digest: node.and_then(|node| node.database.digest),

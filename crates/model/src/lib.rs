@@ -11,7 +11,6 @@ pub mod data;
 pub mod fleet;
 pub mod forecast;
 pub mod plans;
-pub mod released_text;
 pub mod releases;
 pub mod scopes;
 pub mod settings;

@@ -175,10 +175,9 @@ impl Summary {
             .collect();
         let verdict = verdict(state, &inputs);
         let headline = headline(verdict, state, &inputs, &nodes);
-        inputs.waits.iter_mut().for_each(Wait::complete);
         Self {
             verdict,
-            headline_parts: MessageParts::of(&headline),
+            headline_parts: None,
             headline,
             progress: state
                 .active_plan()

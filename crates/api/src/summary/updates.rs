@@ -1,6 +1,5 @@
 //! Describes the newest update, and what its rollback would do.
 
-use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::advice::wait_reasons;
 use aegis_updates_cluster::journal::record::actor_name;
 use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan::{
@@ -34,7 +33,7 @@ impl UnstartedUpdate {
             plan: plan.id,
             to: wait_reasons::target_versions(plan),
             why: plan.detail.clone().unwrap_or_default(),
-            why_parts: plan.detail.as_deref().and_then(MessageParts::of),
+            why_parts: None,
             ended_ms_ago,
         })
     }
@@ -109,7 +108,7 @@ impl NewestUpdate {
             from: wait_reasons::previous_versions(plan),
             to: wait_reasons::target_versions(plan),
             by: actor_name(&plan.creator).to_owned(),
-            detail_parts: detail.as_deref().and_then(MessageParts::of),
+            detail_parts: None,
             detail,
             ended_ms_ago: taken_back_by
                 .filter(|_| !past_no_return)

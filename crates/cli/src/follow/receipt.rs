@@ -12,7 +12,6 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::spec::{Binary, Kind};
-use aegis_updates_model::released_text::explain_code;
 
 use super::{findings, totals};
 use crate::options::data_policy::notes;
@@ -30,8 +29,7 @@ pub(crate) fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let took = plan
         .took_ms
         .map_or_else(String::new, |ms| format!(" after {}", format_duration(ms)));
-    let detail = plan.detail.as_deref().map(explain_code);
-    let why = detail.as_ref().map(|why| format!(": {why}"));
+    let why = plan.reason().map(|why| format!(": {why}"));
     let why = why.unwrap_or_default();
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
     let outcome_text = match plan.status {

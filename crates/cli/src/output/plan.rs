@@ -4,7 +4,6 @@ use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode};
 use aegis_updates_api::plans::{PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::data_policy::DataPolicy;
-use aegis_updates_model::released_text::explain_code;
 use serde::Serialize;
 
 use crate::globals::Format;
@@ -17,7 +16,7 @@ use crate::session::Session;
 /// updated.
 const MAX_LISTED_NODES: usize = 30;
 const PLAN: &[Column<Plan>] = columns![Plan:
-    "plan" id, "kind" kind, "version" version, "status" status, "failure" failure, "detail" detail as format_detail,
+    "plan" id, "kind" kind, "version" version, "status" status, "failure" failure, "detail" detail,
     "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
     "hard fork" strategy.hard_fork as format_hard_fork, "data copy" back_up_data as format_data_copy,
     "data checks" data_policy as format_data_checks, "rollback checks" rollback_data_policy as format_data_checks,
@@ -29,10 +28,6 @@ const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
     "NODE" node, "STATUS" status, "STEP" step, "VERSION" version, "HEALTHY" healthy,
     "IN PROGRESS" in_hand, "FAILURE" class, "DETAIL" detail,
 ];
-
-fn format_detail(detail: &Option<String>) -> String {
-    output::cell(&detail.as_deref().map(explain_code))
-}
 
 fn format_hard_fork(is_hard_fork: &bool) -> String {
     output::cell(&is_hard_fork.then_some("all nodes stop at once, which causes downtime"))
@@ -54,7 +49,11 @@ fn format_data_checks(policy: &Option<DataPolicy>) -> String {
 /// Prints a plan and its nodes as tables, or `response` as JSON or YAML.
 pub(crate) fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
     let format = session.globals.output;
-    output::print_fields(format, response, plan, PLAN);
+    let in_words = Plan {
+        detail: plan.reason().map(str::to_owned),
+        ..plan.clone()
+    };
+    output::print_fields(format, response, &in_words, PLAN);
     if format == Format::Table && !plan.nodes.is_empty() {
         output::line("");
         let is_omitted = |node: &PlanNode| {

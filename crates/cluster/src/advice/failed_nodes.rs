@@ -8,7 +8,6 @@ use aegis_updates_model::fleet::view::{ClusterView, Sample};
 use aegis_updates_model::plans::plan::{Direction, Plan, Scope, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
 use aegis_updates_model::plans::strategy::OnNodeFailure;
-use aegis_updates_model::released_text::explain_code;
 
 use super::paused;
 use super::remedy::Remedy;
@@ -70,7 +69,7 @@ fn in_paused_plan(view: &ClusterView, plan: &Plan, node: &Node, sample: &Sample)
         format!("{id} is paused, and has lost its quorum")
     } else {
         let detail = wait_reasons::plan_detail(plan).unwrap_or_default();
-        format!("{id} is paused: {}", explain_code(&detail))
+        format!("{id} is paused: {detail}")
     };
     let wait = describe(plan, node, progress, sample, &why)?;
     Some(match direction {

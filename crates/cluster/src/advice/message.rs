@@ -1,34 +1,21 @@
-//! A stored message in the parts that a client displays separately.
+//! The words for a text field of the API that holds a code.
 
-use aegis_updates_model::released_text::explain_code;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The parts of a text field. Null unless the text is a code.
+/// The parts of a text field. Null unless the text is a code, which only a plan's `detail` can be.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct MessageParts {
     /// The message in words.
     pub cause: String,
-    /// Always empty. The database's log is only available from `GET /nodes/{name}/log`.
+    /// Always empty. Only the route for a node's logs returns the database's output.
     pub log: Vec<String>,
 }
 
 impl MessageParts {
-    pub fn of(text: &str) -> Option<Self> {
-        let (cause, log) = (explain_code(text), Vec::new());
-        (cause != text).then_some(Self { cause, log })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_code_has_parts() {
-        assert_eq!(MessageParts::of("n1 failed: exit status 1"), None);
-        let pause = MessageParts::of("data_lost (n2)").unwrap();
-        assert_eq!(pause.cause, "a loss of data was reported on n2");
+    pub const fn new(cause: String) -> Self {
+        let log = Vec::new();
+        Self { cause, log }
     }
 }

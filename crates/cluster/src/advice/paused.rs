@@ -13,7 +13,6 @@ use aegis_updates_model::plans::plan::{Direction, Plan, Status as PlanStatus};
 use aegis_updates_model::plans::progress::Status;
 use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::strategy::OnNodeFailure;
-use aegis_updates_model::released_text::explain_code;
 
 use super::daemon_unit::UnitAction;
 use super::remedy::Remedy;
@@ -24,8 +23,8 @@ use crate::state_machine::statements;
 
 /// Returns the wait for a paused plan, with the commands that would help.
 pub(crate) fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
-    let risks = plan.paused_for();
-    if !risks.is_empty() && !plan.cancelling && plan.nodes.values().all(|it| !it.permitted) {
+    let risks = wait_reasons::risks_before_start(plan);
+    if !risks.is_empty() && !plan.cancelling {
         return review_wait(plan, &risks);
     }
     let has_spare_node = has_one_to_spare(state, view, plan);
@@ -150,7 +149,7 @@ struct UnreachableNode {
 fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = wait_reasons::plan_detail(plan);
-    let why = explain_code(why.as_deref().unwrap_or("an operator paused it"));
+    let why = why.as_deref().unwrap_or("an operator paused it");
     let mut detail = format!("{} is paused: {why}", describe_plan(plan));
     if let Some((node, judgement)) = statements::unreviewed(plan)
         .next()

@@ -26,7 +26,6 @@ pub struct Wait {
     pub plan: Option<PlanId>,
     /// Description of the condition, without a final full stop.
     pub detail: String,
-    // Set only in the summary.
     #[serde(default)]
     pub detail_parts: Option<MessageParts>,
     /// How long the condition has lasted, in milliseconds. Null if unknown.
@@ -139,11 +138,6 @@ impl Wait {
     /// Creates a condition on which an operator can act, but does not have to.
     pub fn offer(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         Self::new(WaitKind::Offer, code, Some(subject.to_string()), detail)
-    }
-
-    /// Splits the finished `detail` into its parts.
-    pub fn complete(&mut self) {
-        self.detail_parts = MessageParts::of(&self.detail);
     }
 
     /// Returns whether the condition is a safety check that blocks a plan.

@@ -23,9 +23,9 @@ use aegis_updates_model::fleet::ca_rotation::Phase;
 use aegis_updates_model::plans::gates::BlockedGate;
 use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress::{self, Step};
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::plans::window::Window;
-use aegis_updates_model::released_text::explain_code;
 use aegis_updates_model::releases::quarantine::Quarantine;
 use aegis_updates_model::releases::repository::Dispute;
 
@@ -668,14 +668,19 @@ pub(crate) fn observe_only(nodes: &[&str]) -> Wait {
     )
 }
 
-/// Returns the reason for the plan's status. Only a paused plan keeps a reason that is stored as a
-/// code, because scripts match it there.
+/// Returns the risks for which the plan is paused before its first node.
+pub fn risks_before_start(plan: &Plan) -> Vec<Risk> {
+    let mut risks = plan.paused_for();
+    risks.retain(|_| plan.nodes.values().all(|it| !it.permitted));
+    risks
+}
+
+/// Returns the reason for the plan's status.
 pub fn plan_detail(plan: &Plan) -> Option<String> {
-    let detail = plan.detail.as_ref()?;
-    Some(match plan.status {
-        Status::Paused { .. } => detail.clone(),
-        _ => explain_code(detail),
-    })
+    match &risks_before_start(plan)[..] {
+        [] => plan.detail.clone(),
+        risks => Some(Risk::describe(risks)),
+    }
 }
 
 /// Describes a plan, such as `the roll to 1.2.0`.

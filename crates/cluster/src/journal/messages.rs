@@ -14,7 +14,6 @@ use aegis_updates_model::fleet::observation::Database;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::plans::window::Window;
-use aegis_updates_model::released_text::explain_code;
 use aegis_updates_model::scopes::RollbackPreference;
 
 /// Describes the phase of a CA rotation. `None` means that it is complete.
@@ -44,9 +43,7 @@ pub fn status_verb<'a>(from: &str, to: &'a str) -> &'a str {
 
 /// Formats an optional detail as a suffix that starts with a colon.
 pub fn detail_suffix(detail: &Option<String>) -> String {
-    let detail = detail
-        .as_ref()
-        .map(|detail| format!(": {}", explain_code(detail)));
+    let detail = detail.as_ref().map(|detail| format!(": {detail}"));
     detail.unwrap_or_default()
 }
 

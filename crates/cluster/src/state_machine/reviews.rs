@@ -5,7 +5,7 @@ use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::fleet::node::Node;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::progress::{Progress, Status};
-use aegis_updates_model::plans::review::{REVIEW_PAUSE, Review, Risk};
+use aegis_updates_model::plans::review::{Review, Risk};
 
 use super::apply::Context;
 use super::refusal::Refusal;
@@ -79,10 +79,7 @@ pub(super) fn pause_if_due(
     if due.is_empty() || !is_before_next_node(plan) {
         return Ok(());
     }
-    let why = match due[..] {
-        [Risk::RollbackLoss] => REVIEW_PAUSE.to_owned(),
-        _ => Risk::describe(&due),
-    };
+    let why = Risk::describe(&due);
     match has_started(plan) {
         true => pause_for_alarm(state, context, plan.id, why)?,
         false => pause_plan(state, context, plan.id, why)?,

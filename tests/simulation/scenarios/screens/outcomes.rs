@@ -15,7 +15,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::fleet::view::Liveness;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
-use aegis_updates_model::plans::review::REVIEW_PAUSE;
+use aegis_updates_model::plans::review::{REVIEW_PAUSE, Review, Risk};
 use aegis_updates_model::plans::{plan, progress};
 use aegis_updates_model::releases::quarantine::Cause;
 
@@ -128,14 +128,14 @@ fn pause_code_is_printed_as_a_sentence() {
     let world = paused_by_unreachable_host();
     let state = &world.oracle.state;
     let mut stored = state.plans.values().next().unwrap().clone();
-    stored.detail = Some(REVIEW_PAUSE.to_owned());
-    let paused = Plan::from_state(&stored, state);
-    assert_eq!(paused.detail, stored.detail);
-    stored.status = Status::Cancelled;
-    for plan in [paused, Plan::from_state(&stored, state)] {
-        let outcome = &receipt(&plan, None)[0];
-        assert!(outcome.ends_with("a risk that needs a review"), "{outcome}");
+    for (_, node) in stored.nodes.iter_mut() {
+        node.permitted = false;
     }
+    stored.reviews.insert(Risk::RollbackLoss, Review::Open);
+    let paused = Plan::from_state(&stored, state);
+    assert_eq!(paused.detail.as_deref(), Some(REVIEW_PAUSE));
+    let outcome = &receipt(&paused, None)[0];
+    assert!(outcome.ends_with("a rollback would lose data"), "{outcome}");
 }
 
 #[test]

@@ -22,7 +22,6 @@ use aegis_updates_cluster::advice::wait_reasons::{
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
-use aegis_updates_model::released_text::explain_code;
 
 use crate::output;
 use crate::output::term;
@@ -358,8 +357,7 @@ pub(crate) fn explain_plan(response: &Explanation) -> Vec<String> {
     let status = output::cell(&response.status);
     let mut waits = response.waits.iter();
     let is_listed = waits.any(|it| states_plan_detail(it, response.plan));
-    let why = response.detail.as_deref().map(explain_code);
-    let why = why.filter(|_| !is_listed);
+    let why = response.detail.as_ref().filter(|_| !is_listed);
     let why = why.map(|why| format!(": {why}"));
     let heading = format!("{} is {status}{}", response.plan, why.unwrap_or_default());
     let mut lines = wrapped(&heading, WIDTH, "    ");

@@ -699,7 +699,7 @@ fn only_a_pause_for_an_alarm_announces_the_rollback_of_a_failed_node() {
 fn paused_plan_without_versions_has_complete_advice() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().pause(false).unwrap();
-    fixture.plan().detail = Some("data_lost (n2)".to_owned());
+    fixture.plan().detail = Some("a loss of data was reported on n2".to_owned());
     for number in 1..=3 {
         fixture.progress(number).rollback_target = None;
     }

@@ -295,7 +295,7 @@ fn rollback_refused_for_a_login_lists_the_plain_retry_first() {
 #[test]
 fn final_loss_of_stored_records_leaves_the_plan_resumable() {
     let mut fixture = cluster(3, PAUSED);
-    fixture.plan().detail = Some("data_lost (n2)".to_owned());
+    fixture.plan().detail = Some("a loss of data was reported on n2".to_owned());
     fixture.mark_updated([2]);
     set_running(&mut fixture, 2, "new");
     fixture.node(2).losses = vec![LostData {

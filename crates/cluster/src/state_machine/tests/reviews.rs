@@ -5,7 +5,7 @@ use aegis_updates_model::fleet::observation::{IntentResult, Report};
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_model::plans::review::{REVIEW_PAUSE, Risk};
+use aegis_updates_model::plans::review::Risk;
 use aegis_updates_model::plans::spec::{Kind, Spec};
 use aegis_updates_model::plans::strategy::Strategy;
 
@@ -60,7 +60,8 @@ fn rollback_loss_pauses_once_after_the_last_rehearsal() {
     assert_eq!(cluster.status(), Status::InProgress);
     stage(&mut cluster, &[3], &[]);
     assert_eq!(cluster.plan().paused_for(), [Risk::RollbackLoss]);
-    assert_eq!(cluster.plan().detail.as_deref(), Some(REVIEW_PAUSE));
+    let why = Risk::describe(&[Risk::RollbackLoss]);
+    assert_eq!(cluster.plan().detail, Some(why));
 
     let mut declined = cluster.fork();
     let cancel = CancelPlan { plan: PLAN };
