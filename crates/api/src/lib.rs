@@ -20,6 +20,7 @@
 pub mod cache;
 pub mod client;
 pub mod cluster;
+pub mod consent;
 pub mod derive_request;
 pub mod epochs;
 pub mod journal;

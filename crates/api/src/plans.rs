@@ -27,6 +27,7 @@ use utoipa::ToSchema;
 use super::node_ref::NodeRef;
 use super::plan::{Direction, Plan, PlanNode, PlanStatus};
 use super::problem::Problem;
+use crate::consent::MissingConsent;
 use crate::member;
 use crate::member::PreviewNode;
 use crate::schema::{Lifetime, Url, Version};
@@ -259,6 +260,8 @@ pub struct Preview {
     pub release_reused: Option<bool>,
     // The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
+    /// The consent without which hosts would refuse the plan after it has started.
+    pub missing_consent: Vec<MissingConsent>,
     // Whether the plan could start now.
     pub ready: bool,
     /// A digest of the state that the preview is based on, for `POST /execute`. Null until every
@@ -310,6 +313,7 @@ impl Preview {
         let mut nodes = preview.waves.iter().flatten();
         let is_fetchable = nodes.all(|node| node.artifact_error.is_none());
         Self {
+            missing_consent: MissingConsent::find(&preview.waves),
             waves: preview.waves,
             handoff_to: preview.handoff_to,
             min_available: preview.min_available,

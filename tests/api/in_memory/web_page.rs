@@ -71,6 +71,7 @@ async fn static_files_are_public_with_strict_csp() {
         "/page.js",
         "/console.js",
         "/roll.js",
+        "/consent.js",
         "/upload.js",
         "/sha256.js",
         "/summary.js",
@@ -86,6 +87,7 @@ async fn static_files_are_public_with_strict_csp() {
         include_str!("../../../crates/server/src/dashboard/page.js"),
         include_str!("../../../crates/server/src/dashboard/console.js"),
         include_str!("../../../crates/server/src/dashboard/roll.js"),
+        include_str!("../../../crates/server/src/dashboard/consent.js"),
         include_str!("../../../crates/server/src/dashboard/upload.js"),
     ] {
         assert!(!script.contains("innerHTML"));

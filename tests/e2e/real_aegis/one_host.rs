@@ -7,6 +7,7 @@ mod library;
 
 use std::process::Stdio;
 
+use aegis_updates_testbed::support::browser::Browser;
 use tokio::process::{Child, Command};
 
 use self::layout::{Layout, Manager, clients};
@@ -176,6 +177,47 @@ fn host_setups_node_in_memory_is_erased_only_with_consent() {
         echo erase | script -qec "$roll" /dev/null; all_serve {NEW}
         aegis-updates plan show p-2 -o json | jq -e '.plan.data_policy.accept_loss == []'
         aegis-updates plan show p-3 -o json | jq -e '.plan.data_policy.accept_loss == ["timeseries"]'"#
+    ));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+async fn host_setups_web_page_shows_the_commands_for_a_refused_roll() {
+    let layout = Layout::boot(Manager::Systemd, Some(9090));
+    layout.run(
+        "aegis-updates adopt --set-up --yes
+        unit tunnel 'ExecStart=/usr/bin/socat TCP-LISTEN:8460,fork TCP:127.0.0.1:7460'
+        within 10 curl -fs localhost:8460/ready",
+    );
+    let token = layout.run("cat /etc/aegis-updates/admin.token");
+    let browser = Browser::start().await;
+    browser.sign_in("10.91.0.1:8460", token.trim()).await;
+    browser.wait_for_text("New roll").await;
+    browser.evaluate("location.hash = '#roll'").await;
+    browser.wait_for_text("Download from a URL").await;
+    browser.type_into("roll-version", NEW).await;
+    let release = prebuilt_server(NEW).path;
+    browser
+        .type_into("roll-file", release.to_str().unwrap())
+        .await;
+    browser.click("Preview").await;
+    browser.wait_for_text("This roll cannot start").await;
+    let is_hidden = "document.getElementById('roll-start').hidden";
+    assert_eq!(browser.evaluate(is_hidden).await, true);
+
+    let read = "[...document.querySelectorAll('#preview .help code')].map((it) => it.textContent)";
+    let commands: Vec<String> = serde_json::from_value(browser.evaluate(read).await).unwrap();
+    let [checked, erasing] = commands.as_slice() else {
+        panic!("expected two commands: {commands:?}");
+    };
+    assert!(!checked.contains("--accept-loss"), "{checked}");
+    assert!(
+        erasing.ends_with("--nodes dashboard --accept-loss timeseries"),
+        "{erasing}"
+    );
+    layout.run(&format!(
+        "{checked} --yes {FAST}; serves {OLD} 9090
+        {erasing} --yes {FAST}; all_serve {NEW}"
     ));
 }
 

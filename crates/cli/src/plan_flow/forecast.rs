@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aegis_updates_api::consent::MissingConsent;
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plans::Preview;
 use aegis_updates_host_os::shell_quote;
+use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
 
 use crate::exit::Exit;
@@ -37,6 +39,7 @@ pub(crate) fn describe_clients(preview: &Preview) -> String {
 pub(crate) struct KnownRefusal<'a> {
     refusing: Vec<&'a PreviewNode>,
     others: Vec<&'a PreviewNode>,
+    missing: &'a [MissingConsent],
     cautions: &'a [String],
 }
 
@@ -51,6 +54,7 @@ impl<'a> KnownRefusal<'a> {
         (!refusing.is_empty()).then_some(Self {
             refusing,
             others,
+            missing: &preview.missing_consent,
             cautions: &preview.cautions,
         })
     }
@@ -104,15 +108,14 @@ impl<'a> KnownRefusal<'a> {
 
     /// Groups the refusing nodes by the flags that they need.
     fn groups(&self) -> BTreeMap<Flags<'a>, Vec<&'a str>> {
-        let mut groups = BTreeMap::<_, Vec<_>>::new();
-        for node in &self.refusing {
+        let group = |consent: &'a MissingConsent| {
             let flags = Flags {
-                losses: node.forecast.losses().collect(),
-                skips_rehearsal: node.forecast.cannot_rehearse,
+                losses: consent.accept_loss.iter().map(String::as_str).collect(),
+                skips_rehearsal: consent.skip_rehearsal,
             };
-            groups.entry(flags).or_default().push(node.node.as_str());
-        }
-        groups
+            (flags, consent.nodes.iter().map(NodeName::as_str).collect())
+        };
+        self.missing.iter().map(group).collect()
     }
 }
 

@@ -14,7 +14,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The path, content type and contents of each file.
-const FILES: [(&str, &str, &str); 8] = [
+const FILES: [(&str, &str, &str); 9] = [
     ("/", "text/html; charset=utf-8", include_str!("page.html")),
     (
         "/page.css",
@@ -35,6 +35,11 @@ const FILES: [(&str, &str, &str); 8] = [
         "/roll.js",
         "text/javascript; charset=utf-8",
         include_str!("roll.js"),
+    ),
+    (
+        "/consent.js",
+        "text/javascript; charset=utf-8",
+        include_str!("consent.js"),
     ),
     (
         "/upload.js",

@@ -560,6 +560,6 @@ function addView(show) {
 }
 
 export {
-  $, Refused, addView, ask, canOperate, capital, causeOf, complain, describeDaemon, element, few, fill, isUnreachable, line,
+  $, Refused, addView, ask, canOperate, capital, causeOf, command, complain, describeDaemon, element, few, fill, isUnreachable, line,
   person, read, told, track, tracks, withCode, zoneOf,
 };

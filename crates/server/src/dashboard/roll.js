@@ -1,7 +1,8 @@
 // The form that previews a roll and starts exactly the previewed release.
 
+import { consentHelp } from "./consent.js";
 import { FAILURE_POLICIES, definitionList, strategyEntries } from "./console.js";
-import { $, addView, ask, capital, complain, element, fill, line, told as formatDuration, withCode } from "./page.js";
+import { $, addView, ask, capital, command, complain, element, fill, line, told as formatDuration, withCode } from "./page.js";
 import { uploadRelease } from "./upload.js";
 
 /**
@@ -11,6 +12,7 @@ import { uploadRelease } from "./upload.js";
  *   forecast?: {clients: ?string}}} PreviewNode
  * @typedef {{waves: PreviewNode[][], version: ?string, binary_url: ?string, binary_path: ?string, sha256: ?string,
  *   archive_sha256: ?string, selected_by: ?string, takes_ms: number, cautions: string[], blocked: {detail: string}[],
+ *   missing_consent: import("./consent.js").MissingConsent[],
  *   refused: ?{error: string, remedy: string}, ready: boolean, basis: ?string}} Preview
  */
 
@@ -37,14 +39,15 @@ function discardPreview() {
  * @param {Preview} preview
  * @returns {string[]} Every reason that the roll cannot start now.
  */
-function findBlockers({ refused, waves, blocked }) {
+function findBlockers({ refused, waves, blocked, missing_consent: missing }) {
   if (refused) return [`${capital(refused.error)}. ${capital(refused.remedy)}`];
   const nodesByError = new Map();
   for (const { node, artifact_error: error } of waves.flat()) {
     if (error) nodesByError.set(error, [...(nodesByError.get(error) ?? []), node]);
   }
   const stagingErrors = [...nodesByError].map(([error, nodes]) => `${nodes.join(", ")} cannot stage the release: ${error}`);
-  return [...stagingErrors, ...blocked.map(({ detail }) => detail)];
+  const refusals = missing.map(({ nodes }) => `The data checks on ${nodes.join(", ")} would refuse it`);
+  return [...stagingErrors, ...refusals, ...blocked.map(({ detail }) => detail)];
 }
 
 /**
@@ -74,11 +77,12 @@ function showPreview(request, preview) {
   const version = preview.version ?? request.version;
   const blockers = findBlockers(preview);
   const isUpToDate = preview.waves.flat().every((node) => node.already_there);
-  const canStart = preview.ready && !isUpToDate && Boolean(preview.sha256);
+  const canStart = preview.ready && !blockers.length && !isUpToDate && Boolean(preview.sha256);
   const order = preview.waves.map((wave) => element("li", {}, wave.map(describeNode).join("; ")));
   $("preview").replaceChildren(
     element("h3", {}, `Preview of ${version}`),
     ...notice("This roll cannot start", "bad", blockers),
+    ...(preview.refused ? [] : consentHelp(request, preview).map(command)),
     ...notice("Warnings", "warn", preview.cautions),
     line(isUpToDate && !blockers.length ? `Nothing to do: ${request.nodes ? "the chosen" : "all"} nodes already run this binary.` : ""),
     definitionList([
