@@ -108,8 +108,8 @@ pub(crate) fn record_loss(
         return Ok(());
     };
     let id = plan.id;
-    // The wait code, because stored text cannot be reworded later. The node's row has the figures.
-    pause_for_alarm(state, context, id, format!("data_lost ({name})"))
+    let reason = format!("a loss of data was reported on {name}");
+    pause_for_alarm(state, context, id, reason)
 }
 
 /// Records in the node's active plan that its database has exited without a confirmed save (R24).

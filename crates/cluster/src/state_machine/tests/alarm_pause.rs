@@ -16,6 +16,10 @@ fn paused_for_loss() -> TestCluster {
     let loss = LostData::new("vault", Some(1), LossCause::Restart);
     notice(&mut cluster, Notice::DataLost(loss));
     assert!(is_paused(&cluster));
+    assert_eq!(
+        cluster.plan().detail.as_deref(),
+        Some("a loss of data was reported on n2")
+    );
     cluster
 }
 
