@@ -251,8 +251,8 @@ impl Plan {
         let (approvals_needed, approvals_missing) = required_approvals(plan, state);
         let reason = plan_detail(plan);
         let (detail, detail_parts) = match risks_before_start(plan)[..] {
-            [Risk::RollbackLoss] => (Some(REVIEW_PAUSE.to_owned()), reason.map(MessageParts::new)),
-            _ => (reason, None),
+            [] => (reason, None),
+            _ => (Some(REVIEW_PAUSE.to_owned()), reason.map(MessageParts::new)),
         };
         Self {
             id: plan.id,

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The API's `detail` of a plan that is paused for `Risk::RollbackLoss` before its first node. Scripts
-/// match it, so it can never change.
+/// The API's `detail` of a plan that is paused for any risk before its first node. Scripts match
+/// it, so it can never change.
 pub const REVIEW_PAUSE: &str = "rollback_would_lose_data";
 
 /// A risk that a plan takes only after an operator has resumed it.

@@ -136,6 +136,10 @@ fn pause_code_is_printed_as_a_sentence() {
     assert_eq!(paused.detail.as_deref(), Some(REVIEW_PAUSE));
     let outcome = &receipt(&paused, None)[0];
     assert!(outcome.ends_with("a rollback would lose data"), "{outcome}");
+
+    stored.reviews.insert(Risk::RequestsWillFail, Review::Open);
+    let paused = Plan::from_state(&stored, state);
+    assert_eq!(paused.detail.as_deref(), Some(REVIEW_PAUSE));
 }
 
 #[test]
