@@ -29,7 +29,7 @@ use self::versions::{failed_rollback_wait, mixed_versions_wait};
 use super::daemon_unit::name_shared_instances;
 use super::hosts::unreachable_wait;
 use super::remedy::Remedy;
-use super::wait_reasons::{DRIFTED, HOST_TROUBLE, Help, Wait, WaitKind};
+use super::wait_reasons::{DATABASE_DOWN, DRIFTED, HOST_TROUBLE, Help, Wait, WaitKind};
 use super::{
     data_advice, degraded, delays, down_hosts, failed_nodes, group_problems, outage, paused,
     replaced_binaries, unreadable_data, wait_reasons,
@@ -132,7 +132,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let can_roll_back = helps.any(|help| matches!(help.remedy, Some(Remedy::Rollback(_))));
     let is_deferred = |wait: &Wait| {
         can_roll_back
-            && [HOST_TROUBLE, DRIFTED].contains(&wait.code.as_str())
+            && [HOST_TROUBLE, DRIFTED, DATABASE_DOWN].contains(&wait.code.as_str())
             && host_advises_downgrade(view, wait)
     };
     waits.sort_by_key(|wait| (wait.kind, is_deferred(wait)));
