@@ -2,6 +2,7 @@
 
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanNode};
 use aegis_updates_api::plans::{PlanRef, PlanResponse, PlanWriteResponse};
+use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use serde::Serialize;
@@ -17,7 +18,8 @@ use crate::session::Session;
 const MAX_LISTED_NODES: usize = 30;
 const PLAN: &[Column<Plan>] = columns![Plan:
     "plan" id, "kind" kind, "version" version, "status" status, "failure" failure, "detail" detail,
-    "paused from" paused_from, "rollback of" takes_back, "url" binary_url, "sha256" sha256,
+    "paused from" paused_from, "rollback in" rollback_in_ms as format_remaining,
+    "rollback of" takes_back, "url" binary_url, "sha256" sha256,
     "hard fork" strategy.hard_fork as format_hard_fork, "data copy" back_up_data as format_data_copy,
     "data checks" data_policy as format_data_checks, "rollback checks" rollback_data_policy as format_data_checks,
     "revision" revision, "created" created_at, "by" creator, "approved by" approved_by,
@@ -28,6 +30,10 @@ const PLAN_NODES: &[Column<PlanNode>] = columns![PlanNode:
     "NODE" node, "STATUS" status, "STEP" step, "VERSION" version, "HEALTHY" healthy,
     "IN PROGRESS" in_hand, "FAILURE" class, "DETAIL" detail,
 ];
+
+fn format_remaining(ms: &Option<u64>) -> String {
+    output::cell(&ms.map(format_duration))
+}
 
 fn format_hard_fork(is_hard_fork: &bool) -> String {
     output::cell(&is_hard_fork.then_some("all nodes stop at once, which causes downtime"))
