@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 150
     container:
       # CI denies warnings, so its Rust version is fixed.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces, loop devices and overlay mounts, and leave orphans to reap.
       options: --privileged --init --volume /dev:/dev --volume /tmp
     steps:
@@ -31,7 +31,10 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
           rustup component add clippy rustfmt
           apt-get update
-          apt-get install --yes --no-install-recommends dbus npm python3-venv systemd zstd
+          apt-get install --yes --no-install-recommends dbus python3-venv systemd zstd
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -303,10 +303,7 @@ model_UptimeKuma() {
     install_binary /opt/aegis/aegis-server
     PACKAGE_SCRIPTS+=${PACKAGE_SCRIPTS:+, }"\"start-$1\": \"./aegis-server $(arguments "$1" "data/$1")\""
     write_file /opt/aegis/package.json "{\"scripts\": {$PACKAGE_SCRIPTS}}"
-    # Replaces `node --run`, which needs Node 22.
-    write_file /opt/aegis/run.js "const command = require('./package.json').scripts[process.argv[2]];" \
-        "require('child_process').spawn(command, {shell: true, stdio: 'inherit'}).on('exit', (code) => process.exit(code ?? 1));"
-    add_app ecosystem.config.js "{name: 'aegis-$1', script: 'node', args: 'run.js start-$1', interpreter: 'none', cwd: __dirname}"
+    add_app ecosystem.config.js "{name: 'aegis-$1', script: 'node', args: '--run start-$1', interpreter: 'none', cwd: __dirname}"
 }
 
 edit_UptimeKuma() { sed -Ei 's|(start-n(.)": "\./)|\1node-909\2/|g' /opt/aegis/package.json; }

@@ -12,7 +12,6 @@ pub const TOOLS: &[packages::Tool] = &[
     ("systemctl", "systemd"),
     // `doctor` uses `systemd-run --pipe`, which needs the system bus.
     ("/lib/systemd/system/dbus.socket", "dbus"),
-    ("npm", "npm"),
     ("socat", "socat"),
     ("jq", "jq"),
 ];

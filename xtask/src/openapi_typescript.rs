@@ -8,8 +8,9 @@ use crate::shell::optional;
 const PACKAGES: [&str; 4] = [
     "openapi-typescript@7.13.0",
     "openapi-fetch@0.17.0",
+    // `openapi-typescript` supports no later major version.
     "typescript@5.9.3",
-    "@types/node@18.19.130",
+    "@types/node@26.6.13",
 ];
 
 /// Environment variable that gives tests the path to the packages' `node_modules`.

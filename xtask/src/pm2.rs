@@ -5,9 +5,10 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::shell::{Failure, error_at, optional, run};
+use crate::shell::{Failure, capture_stdout, error_at, optional, run};
 
-const PACKAGE: &str = "pm2@7.0.4";
+const PACKAGE: &str = "pm2@7.1.4";
+const NODE_MAJOR_MIN: u32 = 26;
 
 /// Environment variable that gives tests the path to PM2. It must not start with `PM2`, because PM2
 /// itself reads such variables.
@@ -21,6 +22,7 @@ pub fn program() -> Option<PathBuf> {
 
 /// Installs `NAME@VERSION` packages into the cache if necessary, and returns their `node_modules`.
 pub fn npm_install(packages: &[&str]) -> Result<PathBuf, Failure> {
+    require_node()?;
     let directory = aegis_updates_rocksdb_build::cache_home()?
         .join("aegis-updates")
         .join(packages.join("+").replace(['@', '/'], "-"));
@@ -35,4 +37,17 @@ pub fn npm_install(packages: &[&str]) -> Result<PathBuf, Failure> {
             .stdout(std::io::stderr()))?;
     }
     Ok(modules)
+}
+
+fn require_node() -> Result<(), Failure> {
+    let mut node = Command::new("node");
+    node.args(["--print", "parseInt(process.versions.node)"]);
+    let output = capture_stdout(&mut node).ok();
+    let major = output.and_then(|text| text.trim().parse::<u32>().ok());
+    if major.is_some_and(|major| major >= NODE_MAJOR_MIN) {
+        return Ok(());
+    }
+    Err(Failure(format!(
+        "Node.js {NODE_MAJOR_MIN} or later is not on the PATH; install it from https://nodejs.org"
+    )))
 }

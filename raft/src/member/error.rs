@@ -1,8 +1,6 @@
 //! The errors that a Raft `Member` returns from startup, writes, membership changes and leadership
 //! transfers. Variants are distinguished by what the caller can safely do next.
 
-use std::convert::Infallible;
-
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -14,7 +12,7 @@ use crate::store::OpenError;
 /// `R` is the application's rejection type. This crate never returns `Refused` itself.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Error)]
 #[serde(rename_all = "snake_case")]
-pub enum WriteError<R = Infallible> {
+pub enum WriteError<R = !> {
     /// The application rejected the write. Nothing changed, and a retry would be rejected too.
     #[error("{0}")]
     Refused(R),

@@ -108,7 +108,7 @@ async fn serve_connection(
         async move {
             let mut response = router.dispatch(identity, key, remote, request).await;
             version::add_header(response.headers_mut());
-            Ok::<_, std::convert::Infallible>(response)
+            Ok::<_, !>(response)
         }
     });
     let served = http1::Builder::new()

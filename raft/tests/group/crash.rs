@@ -51,7 +51,7 @@ async fn child() {
 /// Writes keys forever and prints each one once it is acknowledged. The values are long enough to
 /// fill files within seconds.
 async fn write(member: Member, writer: u64, first_number: usize) {
-    for count in first_number.. {
+    for count in first_number..usize::MAX {
         let key = format!("w{writer}-{count}");
         if member
             .propose(payload(&key, &"v".repeat(500)), LONG_TIMEOUT)

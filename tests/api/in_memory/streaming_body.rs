@@ -2,7 +2,6 @@
 //! The test defines its own route and calls the handler directly, without a socket.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::time::Duration;
 
 use aegis_updates_api::{EmptyBody, WriteOutcome};
@@ -63,7 +62,7 @@ async fn route_can_respond_before_body_ends() {
         idempotency_key: None,
     };
     // The body yields one chunk and then never ends.
-    let first_chunk = Ok::<_, Infallible>(Bytes::from_static(b"first"));
+    let first_chunk = Ok::<_, !>(Bytes::from_static(b"first"));
     let endless_body = stream::iter([first_chunk]).chain(stream::pending());
     let response = (route.handle)(call, Body::from_stream(endless_body));
     let response = timeout(Duration::from_secs(10), response).await;

@@ -26,7 +26,7 @@ use aegis_updates_testbed::tally::Tally;
 use aegis_updates_testbed::variables::env_number;
 use aegis_updates_testbed::{scenarios, stage};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 

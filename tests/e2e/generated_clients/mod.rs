@@ -37,7 +37,7 @@ async fn typescript_client_rolls_an_upload() {
         &modules.join(".bin"),
         "TypeScript",
         r#"cp "$SOURCES/roll.mts" .
-        tsc --strict --skipLibCheck --module node16 --target es2022 roll.mts
+        tsc --strict --skipLibCheck --module nodenext --target es2022 roll.mts
         node roll.mjs"#,
     )
     .await;

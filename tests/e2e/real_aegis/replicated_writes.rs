@@ -154,7 +154,7 @@ async fn restart_with_direct_clients(host: &str) {
     upload.write_all(unfinished).await.unwrap();
     let mut acknowledged = std::collections::BTreeSet::new();
     let write = async {
-        for id in 0.. {
+        for id in 0..u64::MAX {
             acknowledged.extend(node.client.write(Model::Keys, id).await.map(|_| id));
             tokio::time::sleep(std::time::Duration::from_millis(100)).await;
         }

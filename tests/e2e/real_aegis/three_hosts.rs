@@ -67,7 +67,7 @@ fn boot(has_administrator: bool) -> Vec<Host> {
 fn commands(page: &str) -> Vec<(usize, &str)> {
     let parts = Vec::from_iter(page.split("```"));
     let mut commands = Vec::new();
-    for pair in parts.chunks_exact(2) {
+    for pair in parts.as_chunks::<2>().0 {
         let Some(block) = pair[1].strip_prefix("sh\n") else {
             continue;
         };

@@ -52,7 +52,7 @@ impl Writer {
 
 async fn write(api: Api, number: usize, acknowledged: watch::Sender<Vec<Write>>) {
     let member = &api.members[number];
-    for sequence in 0.. {
+    for sequence in 0..u32::MAX {
         let id = format!("w{number}-{sequence}");
         let body = json!({ "id": id, "role": "viewer" });
         let response = api.request(member, "POST", "/tokens", Some(&body), None);

@@ -80,7 +80,10 @@ impl Script {
             96..100 => Step::Restore {
                 backup: self.recent(model.backups.len() as u64)? as usize - 1,
                 own_approvals: self.approvals(),
-                own_scope: Some((self.pick(SCOPES)?, self.scope())).filter(|_| self.is_strict()),
+                own_scope: {
+                    let scope = (self.pick(SCOPES)?, self.scope());
+                    self.is_strict().then_some(scope)
+                },
             },
             _ => return None,
         })
@@ -120,7 +123,10 @@ impl Script {
             hard_fork: self.is_strict(),
             changes_format: self.is_strict(),
             cohort: self.pick(COHORTS).filter(|_| self.is_strict()),
-            not_before: Some(model.hour + self.random.between(1, 18)).filter(|_| self.is_strict()),
+            not_before: {
+                let hour = model.hour + self.random.between(1, 18);
+                self.is_strict().then_some(hour)
+            },
             ..Release::default()
         }
     }

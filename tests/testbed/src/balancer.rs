@@ -4,7 +4,6 @@
 //! It never retries. If a backend fails a request, the balancer records the failure and returns
 //! 502, so the client sees it.
 
-use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -272,8 +271,7 @@ async fn accept(listener: TcpListener, shared: Arc<Shared>) {
 async fn serve(stream: TcpStream, shared: Arc<Shared>) {
     // Without `TCP_NODELAY` small responses may be delayed, but the connection still works.
     let _ = stream.set_nodelay(true);
-    let service =
-        service_fn(|request| async { Ok::<_, Infallible>(shared.forward(request).await) });
+    let service = service_fn(|request| async { Ok::<_, !>(shared.forward(request).await) });
     // A client that disconnects is not an error of the balancer.
     let _ = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)

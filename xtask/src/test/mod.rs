@@ -56,7 +56,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 /// Runs the tests that `cargo test` runs, starting with those that are quickest to build.
 fn run_first_level() -> Result<(), Failure> {
     packages::require(packages::STANDARD_TOOLS)?;
-    packages::install_cargo_tool("nextest", "0.9.143")?;
+    packages::install_cargo_tool("nextest", "0.9.155")?;
     let build_env = setup::without_rocksdb()?;
     run(build_env.cargo().args(["fmt", "--all", "--check"]))?;
     run(build_env

@@ -9,11 +9,11 @@ use crate::python;
 use crate::shell::{Failure, capture_stdout, log, run};
 
 const NPM_PACKAGES: [&str; 5] = [
-    "eslint@9.39.1",
-    "@eslint/js@9.39.1",
-    "globals@16.5.0",
-    "typescript@5.9.3",
-    "@types/node@18.19.130",
+    "eslint@10.17.0",
+    "@eslint/js@10.0.1",
+    "globals@17.16.0",
+    "typescript@7.1.2",
+    "@types/node@26.6.13",
 ];
 const ESLINT_CONFIG: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/eslint.config.cjs");
 
@@ -92,10 +92,8 @@ fn check_javascript(workspace: &Path, file: &str) -> Result<(), Failure> {
     }
     run(Command::new(modules.join(".bin/tsc"))
         .args(["--checkJs", "--noEmit", "--strict", "--skipLibCheck"])
-        .args(["--module", "node16", "--types", "node", "--typeRoots"])
+        .args(["--module", "nodenext", "--types", "node", "--typeRoots"])
         .arg(modules.join("@types"))
-        .arg("--baseUrl")
-        .arg(&modules)
         .arg(file)
         .current_dir(workspace))
 }

@@ -1,8 +1,6 @@
 //! Parses an argument that names a node. `adopt` turns a host's or database's name, such as `Db-2`
 //! or `My_DB`, into a valid node name, so the commands accept that spelling too.
 
-use std::convert::Infallible;
-
 use aegis_updates_model::base::ids::{MalformedName, NodeName};
 
 /// Returns the node's name. Text that cannot be a name is unchanged, so that its error quotes it.
@@ -18,7 +16,7 @@ fn normalize(text: &str) -> String {
 }
 
 /// Parses a name that the server validates.
-pub(crate) fn as_text(text: &str) -> Result<String, Infallible> {
+pub(crate) fn as_text(text: &str) -> Result<String, !> {
     Ok(normalize(text))
 }
 

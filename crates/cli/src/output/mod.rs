@@ -110,7 +110,7 @@ pub(crate) fn print_fields<T>(
 
 fn borderless_table() -> Table {
     let mut table = Table::new();
-    table.load_preset(presets::NOTHING);
+    table.load_style(presets::NOTHING);
     table
 }
 

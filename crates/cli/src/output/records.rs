@@ -55,7 +55,7 @@ pub(crate) fn line_without_detail(record: &Record) -> String {
 pub fn whole(records: &[Record]) {
     let mut table = Table::new();
     table
-        .load_preset(presets::NOTHING)
+        .load_style(presets::NOTHING)
         .set_content_arrangement(ContentArrangement::Dynamic)
         .set_width(TERMINAL_WIDTH)
         .set_header(["POSITION", "TIME (UTC)", "ACTOR", "FACT"]);

@@ -93,7 +93,7 @@ impl Reader<'_> {
         let table_length = PROGRAM_HEADER_LENGTH * u64::from(count);
         self.check_range("program header table", offset, table_length, length)?;
         let table = self.read_range(offset, table_length)?;
-        for segment in table.chunks_exact(PROGRAM_HEADER_LENGTH as usize) {
+        for segment in table.as_chunks::<{ PROGRAM_HEADER_LENGTH as usize }>().0 {
             // `p_offset` and `p_filesz`.
             self.check_range("segment", u64_at(segment, 8), u64_at(segment, 32), length)?;
         }
@@ -115,7 +115,8 @@ impl Reader<'_> {
         self.check_range("section header table", offset, table_length, length)?;
         let table = self.read_range(offset, table_length)?;
         // The first entry is reserved and describes no section. Tools that patch a binary may overwrite it.
-        for section in table.chunks_exact(SECTION_HEADER_LENGTH as usize).skip(1) {
+        let (sections, _) = table.as_chunks::<{ SECTION_HEADER_LENGTH as usize }>();
+        for section in sections.iter().skip(1) {
             // `sh_type` is at offset 4, `sh_offset` at 24 and `sh_size` at 32.
             if u32_at(section, 4) != SECTION_NOBITS {
                 self.check_range("section", u64_at(section, 24), u64_at(section, 32), length)?;

@@ -3,7 +3,6 @@
 //! A trial runs at low priority, and the nodes of one machine rehearse at the same time, although they
 //! restart in turn. Either can multiply the times in a forecast, which must then not pause a plan.
 
-use std::convert::Infallible;
 use std::fs;
 use std::time::Duration;
 
@@ -29,7 +28,7 @@ pub(super) struct MachineLoad {
 
 impl MachineLoad {
     /// Samples the machine until the future is dropped.
-    pub(super) async fn watch(&mut self) -> Infallible {
+    pub(super) async fn watch(&mut self) -> ! {
         let mut began = Instant::now();
         let mut earlier_ms = run_blocking(read_idle_ms).await;
         loop {

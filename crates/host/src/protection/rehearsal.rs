@@ -144,7 +144,7 @@ impl Session<'_> {
         let last = &self.protector.last_rehearsal;
         let record = |result: &str| {
             let text = format!("{result} for binary {}", task.target.short());
-            let text = Some(text).filter(|_| !task.is_rollback);
+            let text = (!task.is_rollback).then_some(text);
             *last.result.locked() = text;
         };
         record("not run");

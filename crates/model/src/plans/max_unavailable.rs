@@ -72,7 +72,7 @@ impl FromStr for Share {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let parse_percent = || {
             let share = text.strip_suffix('%')?.parse().ok()?;
-            Some(Self::Percent(share)).filter(|_| (1..=100).contains(&share))
+            (1..=100).contains(&share).then_some(Self::Percent(share))
         };
         match text {
             "auto" => Ok(Self::Auto),

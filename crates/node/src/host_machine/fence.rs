@@ -116,7 +116,7 @@ pub(super) fn compare_failed_starts(context: &mut StepContext, step: Step, class
     };
     let has_failed = (has_not_started(context, work, step, class) || work.last_attempt.is_some())
         && work.failure.as_ref().is_none_or(|it| !it.is_own);
-    let plan = Some(work.intent.plan).filter(|_| has_failed && !work.intent.restart);
+    let plan = (has_failed && !work.intent.restart).then_some(work.intent.plan);
     let has_own_files = work.protection.is_some_and(|it| it.may_step_aside);
     if !matches!(work.intent.goal, Goal::Rollback { .. }) {
         context.memory.failed_start_in = plan;

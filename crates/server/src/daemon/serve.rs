@@ -524,8 +524,7 @@ async fn complete_bootstrap(
     let mut progress = replica.member().watch();
     while !replica.consensus().nodes.contains_key(&identity.member.0) {
         if progress.changed().await.is_err() {
-            let never: std::convert::Infallible = pending().await;
-            match never {}
+            return pending().await;
         }
     }
     if identity.founding.is_some() || !identity.established {

@@ -275,7 +275,7 @@ fn response(status: u16, body_schema: SchemaRef, content_type: &str) -> Response
 
 fn text_header(description: &str) -> Header {
     HeaderBuilder::new()
-        .schema(ObjectBuilder::new().schema_type(Type::String))
+        .schema(Some(ObjectBuilder::new().schema_type(Type::String)))
         .description(Some(description))
         .build()
 }

@@ -14,6 +14,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
+use digest_io::IoWrapper;
 use sha2::{Digest, Sha256};
 
 use super::super::columns::{JOURNAL, STATE};
@@ -189,9 +190,9 @@ fn is_corruption(error: &io::Error) -> bool {
 /// Returns the length and SHA-256 of a file.
 pub(super) fn digest(path: &Path) -> io::Result<(u64, [u8; 32])> {
     let mut file = File::open(path)?;
-    let mut digest = Sha256::new();
+    let mut digest = IoWrapper(Sha256::new());
     let bytes = io::copy(&mut file, &mut digest)?;
-    Ok((bytes, digest.finalize().into()))
+    Ok((bytes, digest.0.finalize().into()))
 }
 
 fn read_array<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {

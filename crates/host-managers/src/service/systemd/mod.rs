@@ -263,8 +263,8 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
         is_start_pending: !properties.get("Job").is_empty(),
         setup_failure: processes.setup_failure,
         command_pid: properties.command_pid(),
-        stop_command_group: Some(properties.get("ControlGroup").to_owned())
-            .filter(|_| processes.database.is_some() && properties.has_own_stop_command()),
+        stop_command_group: (processes.database.is_some() && properties.has_own_stop_command())
+            .then(|| properties.get("ControlGroup").to_owned()),
     }
 }
 

@@ -145,7 +145,7 @@ impl Proxies {
     pub fn for_url(&self, url: &Url) -> Option<String> {
         let rules = Matcher::builder();
         let rules = rules.http(&self.http).https(&self.https).no(&self.no_proxy);
-        let proxy = rules.build().intercept(&url.as_str().parse().ok()?)?;
+        let proxy = rules.build_lossy().intercept(&url.as_str().parse().ok()?)?;
         Some(proxy.uri().authority()?.to_string())
     }
 }

@@ -5,7 +5,6 @@
 //! its connection can therefore resume on another member with `Last-Event-ID`.
 
 use std::collections::VecDeque;
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -142,7 +141,7 @@ impl Respond for Events {
     fn respond(self) -> Response<Body> {
         let body_stream = stream::unfold(self.0, |mut event_stream| async move {
             let event = event_stream.next().await?;
-            Some((Ok::<_, Infallible>(event), event_stream))
+            Some((Ok::<_, !>(event), event_stream))
         });
         let mut response = Response::new(Body::from_stream(body_stream));
         let headers = response.headers_mut();

@@ -138,7 +138,7 @@ async fn resolve_signed(
         None => verified.find(&version),
     };
     let is_metadata_unchanged = verified.metadata.versions == repository.metadata.versions;
-    let metadata = Some(verified.metadata.clone()).filter(|_| !is_metadata_unchanged);
+    let metadata = (!is_metadata_unchanged).then(|| verified.metadata.clone());
     if let Some(candidate) = matched {
         // An explicit digest is unambiguous, so only check that the release is allowed to run.
         let allowed = match explicit_digest {
