@@ -22,7 +22,8 @@ pub mod wait;
 pub fn profile_directory() -> std::path::PathBuf {
     let test = std::env::current_exe().expect("the test binary has a path");
     test.ancestors()
-        .nth(2)
-        .expect("the test binary is in target/PROFILE/deps")
+        .find(|directory| directory.ends_with("build"))
+        .and_then(std::path::Path::parent)
+        .expect("the test binary is under target/PROFILE/build")
         .to_owned()
 }
