@@ -20,7 +20,8 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType,
-    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SigningKey,
+    ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData,
+    SanType, SignatureAlgorithm, SigningKey,
 };
 use rustls_pki_types::pem::{PemObject, SectionKind};
 use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer};
@@ -73,6 +74,10 @@ pub struct Request {
     pub key_pem: String,
 }
 
+/// Members verify each other's signatures with this algorithm, so the default of `rcgen` must not
+/// choose it.
+const KEY_ALGORITHM: &SignatureAlgorithm = &PKCS_ECDSA_P256_SHA256;
+
 /// A failure to create, read or write a certificate or key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
@@ -81,7 +86,7 @@ pub struct Error(pub String);
 impl Authority {
     /// Creates a CA for `cluster`, with an ECDSA P-256 key and a lifetime of ten years.
     pub fn create(cluster: &str, now: SystemTime) -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(failed("generate the CA key"))?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(failed("generate the CA key"))?;
         let mut params = CertificateParams::default();
         params.distinguished_name.push(
             DnType::CommonName,
@@ -236,7 +241,8 @@ impl Request {
     /// Generates a key and a signing request for it. The request contains no meaningful names,
     /// because the CA sets them.
     pub fn create() -> Result<Self, Error> {
-        let key = KeyPair::generate().map_err(failed("generate the member key"))?;
+        let key =
+            KeyPair::generate_for(KEY_ALGORITHM).map_err(failed("generate the member key"))?;
         Self::for_key(&key)
     }
 
