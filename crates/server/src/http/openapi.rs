@@ -135,6 +135,13 @@ fn schemas() -> Schemas {
 /// explicitly, which differs from omitting the field: an edit of one deadline would reset the rest.
 fn move_defaults_to_descriptions(schema: &mut RefOr<Schema>) {
     let (default, description) = match schema {
+        RefOr::Ref(reference) => {
+            if let Some(sentence) = describe_default(reference.default.take()) {
+                let text = format!("{} {sentence}", reference.description);
+                reference.description = text.trim_start().to_owned();
+            }
+            return;
+        }
         RefOr::T(Schema::Object(object)) => {
             let fields = object.properties.values_mut();
             fields.for_each(move_defaults_to_descriptions);
@@ -144,13 +151,18 @@ fn move_defaults_to_descriptions(schema: &mut RefOr<Schema>) {
         RefOr::T(Schema::OneOf(one_of)) => (one_of.default.take(), &mut one_of.description),
         _ => return,
     };
-    // An object's defaults are described on its own fields.
-    if let Some(default) = default.filter(|value| !value.is_null() && !value.is_object()) {
+    if let Some(sentence) = describe_default(default) {
         *description = Some(match description.take() {
-            Some(text) => format!("{text} Default: `{default}`."),
-            None => format!("Default: `{default}`."),
+            Some(text) => format!("{text} {sentence}"),
+            None => sentence,
         });
     }
+}
+
+/// Returns `None` for an object, whose defaults are described on its own fields.
+fn describe_default(default: Option<serde_json::Value>) -> Option<String> {
+    let default = default.filter(|value| !value.is_null() && !value.is_object())?;
+    Some(format!("Default: `{default}`."))
 }
 
 /// Adds the `success` field, which `api::Success` puts in every JSON response.
