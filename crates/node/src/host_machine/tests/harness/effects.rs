@@ -72,9 +72,14 @@ impl Harness {
                     "the binary must be verified before the permit's lease starts"
                 );
             }
-            Effect::Start { digest, copy, .. } => {
-                // The stop must keep the database down exactly if a data copy follows.
-                assert_eq!(copy.is_some(), self.stays_down);
+            Effect::Start {
+                digest,
+                copy,
+                restore,
+                ..
+            } => {
+                // The stop must keep the database down exactly if a copy or a restore follows.
+                assert_eq!(copy.is_some() || restore.is_some(), self.stays_down);
                 assert_eq!(
                     model.running.unwrap_or(model.installed),
                     *digest,
