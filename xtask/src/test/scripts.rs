@@ -93,7 +93,8 @@ fn check_javascript(workspace: &Path, file: &str) -> Result<(), Failure> {
     run(Command::new(modules.join(".bin/tsc"))
         .args(["--checkJs", "--noEmit", "--strict", "--skipLibCheck"])
         .args(["--module", "nodenext", "--types", "node", "--typeRoots"])
-        .arg(modules.join("@types"))
+        // tsc also resolves imports in these directories.
+        .arg(format!("{0}/@types,{0}", modules.display()))
         .arg(file)
         .current_dir(workspace))
 }
