@@ -64,8 +64,8 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(32);
 
 // Phrases in the output of a plan.
 const CARRIED: &str = "secrets kept";
-/// The end of the summary's first row, and the start of the next.
-const REPLAYED: &str = "replayed Clients";
+/// The end of the summary's `Data` row, and the start of `Copies` or `Clients`.
+const REPLAYED: &str = "replayed C";
 const CONVERTED: &str = "converted documents for the previous binary";
 /// Only `plan show` has this.
 const WILL_CONVERT: &str = "so a rollback converts them";

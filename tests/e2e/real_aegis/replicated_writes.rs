@@ -109,7 +109,7 @@ async fn rejected_replay_completes_the_plan_with_a_loss() {
     aegis.cluster.start_daemon("n2").unwrap();
 
     let ended = run_cli(&aegis.cluster, "n1", &["watch", "p-1", "-o", "json"]).await;
-    let phrases = ["reported on n2: 1 replicated write", "completed_with_loss"];
+    let phrases = ["reported on n2: 1 replicated write", "plan_lost_data"];
     assert_output(&ended, NEEDS_OPERATOR, &phrases);
 }
 
