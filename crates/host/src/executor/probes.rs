@@ -240,14 +240,16 @@ impl Executor {
                 .or(probe.manager.problem.clone())
                 .or(hold.clone())
         };
+        let secrets = self.protector.as_ref().map(|it| &it.secrets);
         // Only one problem is reported, so these are in order of priority.
         let problem = error_while_healthy
             .clone()
             .or(missing_data.map(|why| format!("{why}; the node stays out of rotation")))
             .or(probe.process_error.clone())
-            .or_else(|| self.protector.as_ref()?.secrets.import_problem())
-            .or(due_import)
             .map(HostProblem::other)
+            .or_else(|| secrets?.lost_key_problem())
+            .or_else(|| secrets?.import_problem().map(HostProblem::other))
+            .or(due_import.map(HostProblem::other))
             .or(lag.map(|why| ProblemKind::NotCaughtUp.because(why)))
             .or_else(|| process_problem().map(HostProblem::other))
             .or_else(|| self.hook_runner.problem(ledger.step()))

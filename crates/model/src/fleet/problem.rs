@@ -19,6 +19,8 @@ pub enum ProblemKind {
     /// The node was rolled back, but shares its binary with nodes that remain on the newer release. The
     /// host advises a downgrade of those nodes.
     SharedBinaryHeldBack,
+    /// The key of the exported secrets is missing, so a restart would lose them.
+    ExportKeyLost,
     /// Any other problem.
     Other,
 }
@@ -31,6 +33,7 @@ impl ProblemKind {
             Self::CheckInconclusive { check } => format!("check {check} returned no result"),
             Self::UndrainHookFailed => "hook after_undrain failed".to_owned(),
             Self::NotCaughtUp => "the database is not known to be caught up".to_owned(),
+            Self::ExportKeyLost => "the key of the exported secrets is missing".to_owned(),
             Self::SharedBinaryHeldBack | Self::Other => "its host reports a problem".to_owned(),
         }
     }

@@ -70,9 +70,12 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
         .flat_map(mentioned_names)
         .map(str::to_owned)
         .collect();
-    let nodes = state.nodes.values();
-    let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
-    waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
+    waits.extend(state.nodes.values().filter_map(
+        |node| match reported.contains(node.name.as_str()) {
+            true => lost_key_wait(view, &node.name),
+            false => node_wait(state, view, node),
+        },
+    ));
     data_advice::add_waits(state, view, &mut waits);
     unreadable_data::add_waits(state, view, &mut waits);
     // A failure precedes the losses and the pause that it has caused.
@@ -137,6 +140,14 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     };
     waits.sort_by_key(|wait| (wait.kind, is_deferred(wait)));
     waits
+}
+
+/// Reports a lost export key, which no plan's wait explains. In a drain, the reboot may be next.
+fn lost_key_wait(view: &ClusterView, node: &NodeName) -> Option<Wait> {
+    let remarks = &view.fresh_sample(node)?.remarks;
+    let problem = remarks.problem.as_ref()?;
+    let is_key_lost = remarks.problem_kind == Some(ProblemKind::ExportKeyLost);
+    is_key_lost.then(|| wait_reasons::host_trouble(node, problem))
 }
 
 /// Returns whether the wait concerns a node whose host advises a downgrade of other nodes.

@@ -33,6 +33,7 @@ use aegis_updates_model::data::carry::{
     AWAITS_UNSEALING, Export, ExportMode, Exported, MemoryState, Run,
 };
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::fleet::problem::{HostProblem, ProblemKind};
 
 use self::carried::{Carried, Login, keep_replaced, paths, probe, read_vault, replaced_problem};
 use self::encryption::ExportKey;
@@ -220,13 +221,16 @@ impl Secrets {
         *self.lost_key.locked() = lost_key;
     }
 
+    pub(crate) fn lost_key_problem(&self) -> Option<HostProblem> {
+        let why = self.lost_key.locked().clone()?;
+        Some(HostProblem {
+            kind: ProblemKind::ExportKeyLost,
+            text: carried::lost_key_problem(&self.site.helper, &why)?,
+        })
+    }
+
     /// Describes the exported secrets that the database lacks, or could not get back.
     pub(crate) fn import_problem(&self) -> Option<String> {
-        let lost_key = self.lost_key.locked().clone();
-        let problem = lost_key.and_then(|why| carried::lost_key_problem(&self.site.helper, &why));
-        if problem.is_some() {
-            return problem;
-        }
         match self.import_refusal() {
             Some(why) if why == DataError::sealed() => Some(AWAITS_UNSEALING.to_owned()),
             Some(why) => Some(format!(
