@@ -321,3 +321,17 @@ async fn frozen_members_leave_time_for_a_local_read() {
     let nodes = with_stubs(stubs, None, async |it| it.nodes().await).await;
     assert!(nodes.unwrap().nodes.is_empty());
 }
+
+#[tokio::test]
+async fn request_that_cannot_be_sent_has_no_unknown_outcome() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let client = Client::new(ClientSettings {
+        endpoints: vec![Endpoint::Url(url)],
+        timeout: Duration::from_secs(1),
+        request_key: Some("März".to_owned()),
+        ..ClientSettings::default()
+    });
+    let error = client.unwrap().pause_plan("p-1").await.unwrap_err();
+    assert!(matches!(error, Error::Setting { .. }), "{error:?}");
+}

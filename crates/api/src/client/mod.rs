@@ -425,6 +425,11 @@ impl Client {
                     }
                     (error, retry_delay, sent_at.elapsed())
                 }
+                // Nothing was sent.
+                Err(error) if error.is_builder() => {
+                    let what = "the token and the idempotency key must be printable ASCII, and the reason a single line";
+                    return Err(Error::Setting { what: what.into() });
+                }
                 Err(error) => {
                     has_connected |= !error.is_connect();
                     // A write that failed after connecting may have been applied.
