@@ -132,7 +132,9 @@ impl Proxies {
             .into_iter()
             .filter(|(_, address)| !address.is_empty())
         {
-            let proxy = new_proxy(address).map_err(|_| {
+            // reqwest rejects an unsupported scheme only later, without naming the setting.
+            let is_supported = Matcher::builder().all(address).build_strict().is_ok();
+            let proxy = new_proxy(address).ok().filter(|_| is_supported).ok_or_else(|| {
                 let why = "the proxy address (from this setting or HTTPS_PROXY) must have the form http://host:port";
                 invalid("proxy", why.to_owned())
             })?;
@@ -203,7 +205,7 @@ fn header(line: &str) -> Option<ScopedHeader> {
     let scope = Origins::parse([url_prefix])
         .ok()
         .filter(|_| !url_prefix.ends_with("://"))?;
-    let mut value = HeaderValue::from_str(value.trim()).ok()?;
+    let mut value = HeaderValue::from_bytes(value.trim().as_bytes()).ok()?;
     value.set_sensitive(true);
     let name = name.trim().parse().ok()?;
     Some(ScopedHeader { scope, name, value })
@@ -228,6 +230,27 @@ mod tests {
         };
         let url = Url::parse(url).unwrap();
         config.proxies(lookup_env).for_url(&url)
+    }
+
+    #[test]
+    fn unsupported_proxy_scheme_is_an_invalid_setting() {
+        let apply = |address: &str| {
+            let proxies = FetchConfig::default()
+                .proxies(|name| (name == "https_proxy").then(|| address.to_owned()));
+            proxies.apply(ClientBuilder::new()).map(drop)
+        };
+        assert!(apply("proxy.example:3128").is_ok());
+        let refused = apply("htp://proxy.example:3128");
+        assert!(matches!(
+            refused,
+            Err(Error::InvalidConfig { key: "proxy", .. })
+        ));
+    }
+
+    #[test]
+    fn header_value_may_be_any_text() {
+        let parsed = header("https://releases.example/ X-Team: Büro").unwrap();
+        assert_eq!(parsed.value.as_bytes(), "Büro".as_bytes());
     }
 
     #[test]
