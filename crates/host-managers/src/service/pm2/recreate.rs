@@ -33,6 +33,8 @@ pub struct Recreation {
     binary: Option<PathBuf>,
     /// The stored variables that the file takes from the shell.
     inherited: Vec<String>,
+    /// With `filter_env: true`, PM2 7.1.2 and later pass a new application only the variables in `env`.
+    drops_shell_variables: bool,
     /// PM2 lets the database save its data at a stop.
     stops_safely: bool,
 }
@@ -81,6 +83,9 @@ impl Recreation {
                 .filter(is_inherited)
                 .cloned()
                 .collect(),
+            drops_shell_variables: file
+                .and_then(|it| it.other.get("filter_env"))
+                .is_some_and(|it| it == "true"),
             stops_safely: stored
                 .settings
                 .variables
@@ -112,6 +117,7 @@ impl Recreation {
                 env: None,
                 script: None,
                 inherited: Vec::new(),
+                drops_shell_variables: false,
                 stops_safely: false,
                 binary: None,
             };
@@ -141,11 +147,16 @@ impl Recreation {
 
     /// Returns what the operator must supply, as words that follow "run".
     pub fn conditions(&self) -> String {
-        match (&self.directory, self.inherited.join(", ").as_str()) {
+        let condition = match (&self.directory, self.inherited.join(", ").as_str()) {
             (None, _) => ", in your usual directory,".to_owned(),
             (_, "") => String::new(),
             (_, names) => format!(", with your usual {names} exported,"),
+        };
+        if !self.drops_shell_variables {
+            return condition;
         }
+        let earlier = condition.trim_end_matches(',');
+        format!("{earlier}, after declaring every variable of the database in the file's `env`,")
     }
 }
 
