@@ -14,6 +14,9 @@ use super::{EXPORT_FILE, NEW, leaks, prebuilt_server};
 use crate::data_loss::assert_output;
 use crate::rounds::data::processes;
 
+const KEY: &str = ".aegis-server.aegis-updates-key";
+const SAVED_KEY: &str = "saved-key";
+
 async fn set_secret(node: &Node, name: &str, value: &str) {
     let path = format!("vault/secrets/{name}");
     let body = Some(json!({ "value": value }));
@@ -60,6 +63,27 @@ async fn wait_for_secrets(node: &Node, expected: &Value) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root and aegis-server: cargo xtask test --real"]
 async fn export_without_its_key_is_reported_and_kept() {
+    let node = lose_key_and_crash().await;
+    crash(&node).await;
+    fs::rename(node.path(SAVED_KEY), node.path(KEY)).unwrap();
+    wait_for_secrets(&node, &json!({ "card": "hush-4711" })).await;
+    assert_eq!(node.reported_loss().await, None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server: cargo xtask test --real"]
+async fn loss_of_a_secret_written_without_the_key_is_reported() {
+    let node = lose_key_and_crash().await;
+    set_secret(&node, "fresh", "new").await;
+    crash(&node).await;
+    wait_until(WAIT_TIMEOUT, "the loss is reported", async || {
+        node.reported_loss().await.is_some()
+    })
+    .await;
+}
+
+/// Returns a drained node whose export cannot be imported.
+async fn lose_key_and_crash() -> Node {
     let node = Node::start(&prebuilt_server(NEW)).await;
     set_secret(&node, "card", "hush-4711").await;
     let drain = "node drain n1 --reason kernel --allow-downtime --drain-grace 100ms";
@@ -67,9 +91,7 @@ async fn export_without_its_key_is_reported_and_kept() {
     let export = fs::read_to_string(node.path(EXPORT_FILE)).unwrap();
     assert!(!export.contains("hush-4711"), "{export}");
 
-    let key = node.path(".aegis-server.aegis-updates-key");
-    let saved_key = node.path("saved-key");
-    fs::rename(&key, &saved_key).unwrap();
+    fs::rename(node.path(KEY), node.path(SAVED_KEY)).unwrap();
     wait_for_status(&node, "cannot be decrypted").await;
     crash(&node).await;
     wait_until(WAIT_TIMEOUT, "the import fails", async || {
@@ -78,10 +100,7 @@ async fn export_without_its_key_is_reported_and_kept() {
     })
     .await;
     assert_eq!(fs::read_to_string(node.path(EXPORT_FILE)).unwrap(), export);
-
-    fs::rename(&saved_key, &key).unwrap();
-    wait_for_secrets(&node, &json!({ "card": "hush-4711" })).await;
-    assert_eq!(node.reported_loss().await, None);
+    node
 }
 
 #[tokio::test(flavor = "multi_thread")]

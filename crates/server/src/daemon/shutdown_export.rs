@@ -117,7 +117,8 @@ pub(super) async fn check(
         if has_login_failed {
             empties("The export cannot log in; fix the login first")
         } else {
-            let obstacle = secrets::find_export_obstacle(adapter.as_aegis().ok()?).await;
+            let helper = data_helper::helper(config, path);
+            let obstacle = secrets::find_export_obstacle(adapter.as_aegis().ok()?, &helper).await;
             obstacle.map(|it| format!("a reboot or `systemctl restart` loses {it}"))
         }
     } else {

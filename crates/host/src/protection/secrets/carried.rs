@@ -145,6 +145,8 @@ impl Carried {
                 }
             }
         }
+        let has_shrunk = self.summary().secrets < carry.export().secrets;
+        let lost = (mode == ExportMode::Merge && has_shrunk).then(|| VAULT_MODEL.to_owned());
         // If the vault refuses to be read, an earlier export is all that is left of it.
         if mode != ExportMode::Merge && !(is_unread(&left) && carry.export().secrets > 0) {
             (self.secrets, self.replaced) = Default::default();
@@ -166,6 +168,7 @@ impl Carried {
                 export,
                 left,
                 settings_refusal,
+                lost: BTreeSet::from_iter(lost),
             },
         ))
     }
@@ -186,7 +189,7 @@ pub(super) fn undecryptable(carry: &Carry, mode: ExportMode, why: DataError) -> 
             ExportMode::Replace | ExportMode::Merge => carry.export(),
         },
         left: vec![Loss::new(VAULT_MODEL, Amount::NotServed { total, why })],
-        settings_refusal: None,
+        ..Exported::default()
     }
 }
 

@@ -287,7 +287,7 @@ pub async fn remaining_export(helper: &Helper) -> Option<String> {
     is_overdue.then(|| {
         format!(
             "{} holds secrets or shield settings that are not imported yet. The daemon imports them once the \
-             database runs, accepts the login and has an unsealed vault",
+             database runs, accepts the login and has an unsealed vault, and the export's key is in place",
             path.display()
         )
     })

@@ -77,7 +77,13 @@ pub async fn is_planned(helper: &Helper) -> bool {
 }
 
 /// Describes what an export would lack if it ran now.
-pub async fn find_obstacle(aegis: &Aegis) -> Option<String> {
+pub async fn find_obstacle(aegis: &Aegis, helper: &Helper) -> Option<String> {
+    let state = State::load(helper).await;
+    if state.is_ok_and(|it| it.records.carry().is_import_due())
+        && let Err(why @ DataError::ExportKeyLost { .. }) = Carried::read(helper).await
+    {
+        return Some(format!("new secrets while {why}"));
+    }
     match read_vault(aegis, ExportMode::Probe, Login::Repeat).await {
         Ok((_, left)) => Some(format!(
             "what cannot be exported from the {}",

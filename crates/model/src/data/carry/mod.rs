@@ -10,6 +10,8 @@ mod stored;
 mod tests;
 mod transitions;
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 pub use self::state::{Carry, Holder};
@@ -90,6 +92,8 @@ pub struct Exported {
     pub left: Vec<Loss>,
     /// Why the process's current shield settings are not in the export.
     pub settings_refusal: Option<DataError>,
+    /// The models of which the earlier export, whose import was due, no longer had everything.
+    pub lost: BTreeSet<String>,
 }
 
 impl MemoryState {

@@ -56,6 +56,29 @@ fn export_at_a_stop_is_in_doubt_only_with_a_sign_of_a_later_change() {
 }
 
 #[test]
+fn secrets_written_while_an_import_waits_are_in_doubt() {
+    // The second process starts at 20, and the third at 40.
+    for (at_first_attempt, at_exit, is_in_doubt) in [
+        (Some(10), Some(10), false),
+        (Some(10), Some(30), true),
+        (Some(25), Some(25), true),
+    ] {
+        let mut carry = Carry::default();
+        carry.record_export(&exported(1), memory(1, Some(10)), None);
+        carry.note_exit(memory(20, Some(10)), None);
+        carry.postpone_import(memory(20, at_first_attempt));
+        carry.postpone_import(memory(20, at_exit));
+        carry.note_exit(memory(40, at_exit), None);
+        assert!(carry.is_import_due());
+        assert_eq!(
+            carry.is_in_doubt(),
+            is_in_doubt,
+            "{at_first_attempt:?} {at_exit:?}"
+        );
+    }
+}
+
+#[test]
 fn secrets_that_the_host_saw_are_in_doubt_unless_their_holder_deleted_them() {
     // The host saw the vault at 10, and the next process starts at 20.
     for (written, emptied, is_in_doubt) in [

@@ -61,6 +61,7 @@ impl Carry {
         let contents = self.contents_mut();
         contents.export = exported.export;
         contents.is_export_partial = !exported.left.is_empty();
+        contents.lost.extend(exported.lost.iter().cloned());
         self.follow(memory, fence);
     }
 
@@ -161,6 +162,15 @@ impl Carry {
         }
         self.enter(Debt::of(false, is_import_due), self.holder().cloned());
         Ok(())
+    }
+
+    /// Makes the running process the holder although its import must wait, so that its exit does not
+    /// lose its own secrets unnoticed. The import must not have written any.
+    pub fn postpone_import(&mut self, memory: MemoryState) {
+        if self.holder().is_none() {
+            self.contents_mut().is_export_partial |= memory.is_in_use();
+            self.follow(memory, None);
+        }
     }
 
     /// Makes the process that got the import the holder. `memory` must be from after the import.

@@ -122,7 +122,11 @@ impl<H: DataHost> Step<'_, H> {
         // The import replaces the evidence of what the predecessor held.
         self.store().await?;
         let export = self.records.carry().export();
-        let written = self.host.import(export).await?;
+        let written = self.host.import(export).await;
+        if let Err(DataError::ExportKeyLost { .. }) = written {
+            self.records.carry_mut().postpone_import(before);
+        }
+        let written = written?;
         self.records.record_import(written);
         if export.has_settings && !written.has_settings {
             self.records
