@@ -45,7 +45,7 @@ export function summaryEntries({ nodes, ended_at: endedAt, cost }, few, formatDu
   const copies = [
     locations.length > 0 && `in ${few(locations)}`,
     copied.some((it) => it.expires) && "expire 7 days after the plan",
-    lasting.length > 0 && `do not expire on ${few(lasting.map((it) => it.node))}`,
+    lasting.length > 0 && `have no expiry on ${few(lasting.map((it) => it.node))}`,
   ];
   const crashed = nodes.filter((it) => it.crashes);
   const crashes = crashed.map(({ node, crashes: count = 0 }) => `${node} crashed ${["once", "twice"][count - 1] ?? `${count} times`}`);

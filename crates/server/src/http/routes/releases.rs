@@ -18,9 +18,10 @@ use aegis_updates_cluster::state_machine::commands::UpdateMetadata;
 use aegis_updates_cluster::state_machine::commands::release::roll_newest;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_cluster::state_machine::validation::check_url;
 use aegis_updates_host_release::{SignedRelease, TrustError, VerifiedRepository};
 use aegis_updates_model::base::ids::NodeName;
-use aegis_updates_model::plans::origins::{Origins, archive_digest};
+use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_model::releases::repository::{Metadata, Repository};
 
 use super::resolve_release::release_version;
@@ -194,14 +195,14 @@ pub(crate) async fn read_metadata(
 /// Trusts a repository. Its metadata is verified from the given root before anything is committed.
 async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Problem> {
     let state = call.read().await?.state;
-    let allowed = state.head.cluster.as_ref().map(|it| &it.settings.url_allow);
-    let origins = allowed.and_then(|it| Origins::parse(it).ok());
-    let allows = |url: &str| origins.as_ref().is_some_and(|it| it.check(url).is_ok());
     // The URL names a directory, which the allowlist may spell with a slash.
     let with_slash = format!("{}/", body.url);
-    let needs_slash = !allows(&body.url) && allows(&with_slash);
+    let needs_slash = check_url(&state, &body.url).is_err() && !body.url.ends_with('/');
+    let url = if needs_slash { with_slash } else { body.url };
+    // A refusal of the first download would advise allowing only the metadata.
+    check_url(&state, &url)?;
     let repository = Repository {
-        url: if needs_slash { with_slash } else { body.url },
+        url,
         product: body.product.unwrap_or_else(|| DEFAULT_PRODUCT.to_owned()),
         root: body.root,
         metadata: Metadata {
