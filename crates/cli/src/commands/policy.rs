@@ -44,8 +44,8 @@ pub enum PolicyVerb {
         /// Update window, such as 'mon-fri 02:00-04:00 Europe/Berlin' (default zone: UTC), or `never`
         ///
         /// 'daily 00:00-00:00' is always open. `never` turns automatic rolls off.
-        #[arg(long, value_name = "HOURS")]
-        window: String,
+        #[arg(long, value_name = "HOURS", required_unless_present = "cohort")]
+        window: Option<String>,
         /// Also roll releases signed for this cohort. Repeatable
         ///
         /// If you omit this flag, the cluster keeps its cohorts. `--cohort ''` removes them.
@@ -91,7 +91,7 @@ pub(crate) async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Comman
             output::print_fields(format, &response, &response, POLICY);
             output::warn_if_stale(response.stale_ms);
         }
-        PolicyVerb::Set { window, cohort } => set(session, &window, cohort).await?,
+        PolicyVerb::Set { window, cohort } => set(session, window.as_deref(), cohort).await?,
         PolicyVerb::Discovery { interval } => {
             let interval = (interval != "default").then(|| interval.parse::<Millis>());
             let interval = interval
@@ -127,14 +127,19 @@ pub(crate) async fn run(session: &Session, Verbs::Policy(verb): Verbs) -> Comman
     Ok(Exit::Reached)
 }
 
-async fn set(session: &Session, window: &str, cohort: Option<Vec<String>>) -> Result<(), Failure> {
+async fn set(
+    session: &Session,
+    window: Option<&str>,
+    cohort: Option<Vec<String>>,
+) -> Result<(), Failure> {
     let client = &session.client;
     let window = match window {
-        "never" => None,
-        window => Some(window.parse().map_err(Failure::usage)?),
+        None => None,
+        Some("never") => Some(None),
+        Some(window) => Some(Some(window.parse().map_err(Failure::usage)?)),
     };
     let body = SetActivationPolicy {
-        window: Some(window),
+        window,
         cohorts: cohort.map(|names| names.into_iter().filter(|name| !name.is_empty()).collect()),
     };
     // Warn about a cohort that no release names, which may be a typo.
