@@ -111,7 +111,7 @@ pub(super) fn rows(plan: &Plan) -> Vec<String> {
         nodes_with(|it| matches!(it, FindingKind::Copied { expires: true, .. }))
             .map(|_| "expire 7 days after the plan".to_owned()),
         nodes_with(|it| matches!(it, FindingKind::Copied { expires: false, .. }))
-            .map(|nodes| format!("do not expire on {nodes}")),
+            .map(|nodes| format!("have no expiry on {nodes}")),
     ];
     let crashed = plan.nodes.iter().filter(|it| it.crashes > 0);
     let crashes = Vec::from_iter(
