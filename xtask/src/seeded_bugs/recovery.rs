@@ -143,8 +143,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "import-skipped",
         "crates/node/src/data/procedure/carry.rs",
-        "let written = self.host.import(export).await?;",
-        "let written = if PLANTED { export } else { self.host.import(export).await? };",
+        "let written = self.host.import(export).await;",
+        "let written = if PLANTED { Ok(export) } else { self.host.import(export).await };",
     ),
     // R22: a reboot right after a plan is reported as its loss.
     patch(
