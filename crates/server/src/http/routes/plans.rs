@@ -19,6 +19,7 @@ use aegis_updates_host_os::run_blocking;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::plans::plan;
 use aegis_updates_model::plans::plan::Status;
+use tokio::time::timeout;
 
 use super::plan_request;
 use super::plan_request::ValidatedPlan;
@@ -125,8 +126,13 @@ async fn add_hosts(call: &Call, state_read: StateRead) -> Result<(StateRead, Hos
     if state_read.stale_ms.is_some() {
         return Ok((state_read, Hosts::new()));
     }
-    let hosts = call.api.core.hosts().await;
-    Ok((call.read().await?, hosts))
+    let read_both = async {
+        let hosts = call.api.core.hosts().await;
+        Ok((call.read().await?, hosts))
+    };
+    // Each of the two has its own timeout, and a lost quorum must not cost both.
+    let both = timeout(call.api.core.response_timeout(), read_both).await;
+    both.map_err(|_| Unavailable::QuorumLost)?
 }
 
 fn status(text: &str) -> Result<PlanStatus, Problem> {
