@@ -355,6 +355,16 @@ async fn committed_token_is_returned_despite_quorum_loss() {
     assert!(local.contains("\"made\""), "{local}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn list_of_plans_does_not_outwait_a_frozen_leader() {
+    let server = TestServer::new();
+    server
+        .service
+        .delay_hosts(std::time::Duration::from_secs(3));
+    let listed = server.get("/plans").await;
+    assert_eq!(listed.body["code"], "quorum_lost");
+}
+
 #[tokio::test]
 async fn rate_limit_is_per_principal() {
     // One request per second, with a burst of three.

@@ -59,6 +59,8 @@ struct Inner {
     /// The host's wall clock, which only `advance_clock` moves.
     local_wall_ms: u64,
     adjust_status: fn(&mut RaftStatus),
+    /// How long the hosts take to return their samples.
+    hosts_delay: Option<Duration>,
 }
 
 const ME: MemberId = MemberId(1);
@@ -76,6 +78,7 @@ impl InMemoryService {
                 journal: Vec::new(),
                 unavailable: None,
                 unavailable_after_write: None,
+                hosts_delay: None,
                 local_wall_ms: FORMED_WALL_MS,
                 adjust_status: |_| {},
             }),
@@ -110,6 +113,10 @@ impl InMemoryService {
     /// Advances the host's wall clock without appending an entry.
     pub fn advance_clock(&self, ms: u64) {
         self.locked().local_wall_ms += ms;
+    }
+
+    pub fn delay_hosts(&self, delay: Duration) {
+        self.locked().hosts_delay = Some(delay);
     }
 
     /// Like `set_unavailable`, but takes effect after the next write.
@@ -365,7 +372,13 @@ impl PlanningService for InMemoryService {
 
 impl HostService for InMemoryService {
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>> {
-        ready(BTreeMap::new()).boxed()
+        let delay = self.locked().hosts_delay;
+        Box::pin(async move {
+            if let Some(delay) = delay {
+                tokio::time::sleep(delay).await;
+            }
+            BTreeMap::new()
+        })
     }
 
     fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, anyhow::Result<DatabaseLog>> {
