@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::journal::family::Family;
 use aegis_updates_cluster::journal::record;
@@ -65,8 +64,6 @@ pub struct Record {
     #[serde(default)]
     pub told: Option<String>,
     // Omitted instead of null, because exports store the record.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub told_parts: Option<MessageParts>,
     /// The SHA-256 of the previous record's chain hash and this record.
     pub chain: Digest,
 }
@@ -222,7 +219,6 @@ impl From<&record::Record> for Record {
             // A fact is always an object with a `fact` tag, so this cannot fail.
             fact: serde_json::from_value(record.fact_json()).unwrap_or_default(),
             family: Family::from_fact(&record.fact),
-            told_parts: None,
             told,
             chain: record.chain,
         }

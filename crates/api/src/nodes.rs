@@ -12,7 +12,6 @@
 
 use std::collections::BTreeMap;
 
-use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::state_machine::restart::version_of;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::base::digest::Digest;
@@ -120,8 +119,6 @@ pub struct Node {
     pub losses: Vec<LostData>,
     /// Human-readable details reported by the host.
     pub remarks: Remarks,
-    pub unwell_parts: Option<MessageParts>,
-    pub trouble_parts: Option<MessageParts>,
 }
 
 /// The version that each node runs.
@@ -214,8 +211,6 @@ impl Node {
             watched: node.observe_only,
             marked_down: node.marked_down.as_ref().map(|mark| mark.reason.clone()),
             losses: node.losses.clone(),
-            unwell_parts: None,
-            trouble_parts: None,
             remarks: sample
                 .map(|sample| sample.remarks.clone())
                 .unwrap_or_default(),

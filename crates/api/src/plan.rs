@@ -20,7 +20,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_cluster::advice::attention::check_pending_plan;
-use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::advice::wait_reasons::{plan_detail, risks_before_start};
 use aegis_updates_cluster::state_machine::commands::plan::roll_back_plan;
 use aegis_updates_cluster::state_machine::state::State;
@@ -110,6 +109,7 @@ pub struct Plan {
     /// For a drain, the time until the node automatically returns to rotation.
     pub returns_in_ms: Option<u64>,
     pub detail: Option<String>,
+    /// The reason in words, if `detail` is a code.
     pub detail_parts: Option<MessageParts>,
     // How long nodes were out of rotation, and how many at once.
     pub cost: Cost,
@@ -131,7 +131,6 @@ pub struct PlanNode {
     // The failure class, if the node failed, needs an operator or was rolled back for a failure.
     pub class: Option<Class>,
     pub detail: Option<String>,
-    pub detail_parts: Option<MessageParts>,
     pub in_hand: bool,
     pub version: Option<String>,
     pub digest: Option<Digest>,
@@ -213,6 +212,13 @@ impl NoReturn {
     }
 }
 
+/// The words for a text field that holds a code.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct MessageParts {
+    pub cause: String,
+}
+
 impl Plan {
     /// Like `with_hosts`, without the losses that the hosts have yet to report.
     pub fn from_state(plan: &plan::Plan, state: &State) -> Self {
@@ -252,7 +258,10 @@ impl Plan {
         let reason = plan_detail(plan);
         let (detail, detail_parts) = match risks_before_start(plan)[..] {
             [] => (reason, None),
-            _ => (Some(REVIEW_PAUSE.to_owned()), reason.map(MessageParts::new)),
+            _ => (
+                Some(REVIEW_PAUSE.to_owned()),
+                reason.map(|cause| MessageParts { cause }),
+            ),
         };
         Self {
             id: plan.id,
@@ -390,7 +399,6 @@ impl PlanNode {
             for_ms: state.run_ms().saturating_sub(progress.since_run_ms),
             class,
             detail: detail.cloned(),
-            detail_parts: None,
             in_hand: node.is_some_and(|node| node.slot.is_some()),
             version: node.and_then(|node| node.database.version.clone()),
             digest: node.and_then(|node| node.database.digest),

@@ -210,13 +210,8 @@ impl SchemaValidator<'_> {
         // These types are also stored, and omit the fields if they are not set.
         let is_missing = |name: &&String| {
             !fields.contains_key(*name)
-                && ![
-                    "accept_loss_on",
-                    "restore_copy",
-                    "snapshot_approvals",
-                    "told_parts",
-                ]
-                .contains(&name.as_str())
+                && !["accept_loss_on", "restore_copy", "snapshot_approvals"]
+                    .contains(&name.as_str())
         };
         if let Some(missing) = properties.keys().find(is_missing) {
             return Err(format!("{location}: {missing} is missing"));

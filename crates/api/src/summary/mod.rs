@@ -14,7 +14,6 @@ mod plan_progress;
 mod updates;
 mod verdict;
 
-use aegis_updates_cluster::advice::message::MessageParts;
 use aegis_updates_cluster::advice::quorum::no_quorum;
 use aegis_updates_cluster::advice::wait_reasons::Wait;
 use aegis_updates_cluster::state_machine::state::State;
@@ -36,7 +35,6 @@ pub struct Summary {
     pub verdict: Verdict,
     /// One-line explanation of the verdict.
     pub headline: String,
-    pub headline_parts: Option<MessageParts>,
     /// Progress of the active plan, or of the first one if several are active.
     pub progress: Option<ProgressSummary>,
     /// The other active plans.
@@ -107,7 +105,6 @@ pub struct NewestUpdate {
     pub to: String,
     pub by: String,
     pub detail: Option<String>,
-    pub detail_parts: Option<MessageParts>,
     /// Milliseconds since the update, or its rollback, ended. Null while it is in progress.
     pub ended_ms_ago: Option<u64>,
     /// The nodes that `rollback` would roll back now.
@@ -138,7 +135,6 @@ pub struct UnstartedUpdate {
     pub plan: PlanId,
     pub to: String,
     pub why: String,
-    pub why_parts: Option<MessageParts>,
     pub ended_ms_ago: u64,
 }
 
@@ -177,7 +173,6 @@ impl Summary {
         let headline = headline(verdict, state, &inputs, &nodes);
         Self {
             verdict,
-            headline_parts: None,
             headline,
             progress: state
                 .active_plan()

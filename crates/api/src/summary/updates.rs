@@ -33,7 +33,6 @@ impl UnstartedUpdate {
             plan: plan.id,
             to: wait_reasons::target_versions(plan),
             why: plan.detail.clone().unwrap_or_default(),
-            why_parts: None,
             ended_ms_ago,
         })
     }
@@ -108,7 +107,6 @@ impl NewestUpdate {
             from: wait_reasons::previous_versions(plan),
             to: wait_reasons::target_versions(plan),
             by: actor_name(&plan.creator).to_owned(),
-            detail_parts: None,
             detail,
             ended_ms_ago: taken_back_by
                 .filter(|_| !past_no_return)

@@ -171,7 +171,6 @@ mod tests {
             reason: reason.map(str::to_owned),
             fact: serde_json::from_value(fact).unwrap(),
             told: None,
-            told_parts: None,
             chain: Digest::of(b""),
             family: None,
         }

@@ -19,7 +19,6 @@ mod failed_nodes;
 mod group_problems;
 pub mod handover;
 pub(crate) mod hosts;
-pub mod message;
 mod mixed_versions;
 mod outage;
 mod paused;

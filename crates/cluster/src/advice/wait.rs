@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::daemon_unit::UnitAction;
-use super::message::MessageParts;
 use super::remedy::Remedy;
 
 /// The command that saves a join token in a file that only its owner can read.
@@ -26,8 +25,6 @@ pub struct Wait {
     pub plan: Option<PlanId>,
     /// Description of the condition, without a final full stop.
     pub detail: String,
-    #[serde(default)]
-    pub detail_parts: Option<MessageParts>,
     /// How long the condition has lasted, in milliseconds. Null if unknown.
     pub for_ms: Option<u64>,
     /// What happens next without operator action.
@@ -116,7 +113,6 @@ impl Wait {
             subject,
             plan: None,
             detail: detail.into(),
-            detail_parts: None,
             for_ms: None,
             next: None,
             left_ms: None,

@@ -139,7 +139,6 @@ mod tests {
             cluster: String::new(),
             verdict,
             headline: String::new(),
-            headline_parts: None,
             progress: None,
             beside: Vec::new(),
             nodes: Vec::new(),

@@ -332,7 +332,7 @@ async function nodeView(name) {
   /** @type {Plan | undefined} */
   const plan = plans.find(({ kind, nodes }) => kind === "update" && nodes.some(isThisNode));
   const progress = plan?.nodes.find(isThisNode);
-  const health = node.healthy ? "Healthy" : capital(node.unwell_parts?.cause ?? node.remarks.unwell ?? "unhealthy");
+  const health = node.healthy ? "Healthy" : capital(node.remarks.unwell ?? "unhealthy");
   const rotation = node.ready && !node.drained ? "in rotation" : "out of rotation";
   const follower = node.voter ? "Follower" : "Learner";
   const previous = progress?.status === "Updated" ? progress.rollback_target?.version : null;
@@ -348,7 +348,7 @@ async function nodeView(name) {
     ["Mode", node.watched ? "Observe-only" : null],
     ["Marked down", node.marked_down],
     ["Drift", node.drifted],
-    ["Problem", node.trouble_parts?.cause ?? node.remarks.trouble],
+    ["Problem", node.remarks.trouble],
     ["Missing data", node.remarks.data?.missing.join(", ")],
     ["Lost data", node.losses?.map(describeLoss).join("\n")],
     ["Last update", plan && element("span", {}, link(`${plan.id}: ${planTitle(plan)}`, `#${plan.id}`), " ", statusBadge(plan))],
