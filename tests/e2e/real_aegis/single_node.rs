@@ -96,7 +96,8 @@ async fn good_release_needs_no_flag(node: &Node, binary: &[u8], expected: &Expec
 async fn transit_key_needs_consent(node: &Node, expected: &Expected) {
     let key = json!({ "name": "orders" });
     node.client.post("vault/transit/keys", key).await.unwrap();
-    assert_output(&node.restart("").await, FAILED, &[NEEDS_CONSENT]);
+    let command = "--nodes n1 --accept-loss vault";
+    assert_output(&node.restart("").await, FAILED, &[NEEDS_CONSENT, command]);
     let advice = "node drain n1 --reason maintenance --allow-downtime --accept-loss vault";
     assert_output(
         &node.run_plan("cluster can-stop n1").await,

@@ -23,7 +23,7 @@ use aegis_updates_model::plans::{balancer_waits, estimate};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::rollback_prompt::{Prompt, ask};
+use super::rollback_prompt::{Prompt, ask, print_restore_advice};
 use crate::exit::{Exit, Failure};
 use crate::follow::watch;
 use crate::options::data_policy::RollbackDataArgs;
@@ -287,8 +287,8 @@ async fn restore(
     }
     let consent = data.into_rollback_request();
     let request = RestoreRequest {
-        accept_loss: consent.accept_loss,
-        accept_loss_on: consent.accept_loss_on,
+        accept_loss: consent.accept_loss.clone(),
+        accept_loss_on: consent.accept_loss_on.clone(),
     };
     let created: PlanWriteResponse = session.client.restore_backups(&id, &request).await?;
     let plan_id = created.plan.id().to_string();
@@ -302,7 +302,13 @@ async fn restore(
             return Ok(Exit::NeedsOperator);
         }
     }
-    watch::watch(session, &plan_id, PlanStatus::RolledBack).await
+    let exit = watch::watch(session, &plan_id, PlanStatus::RolledBack).await?;
+    if exit != Exit::Reached
+        && let Ok(response) = session.client.plan(&plan_id).await
+    {
+        print_restore_advice(&response.plan, &consent);
+    }
+    Ok(exit)
 }
 
 /// Requests the rollback and follows it. Retries for up to `BUSY_TIMEOUT` while the cluster is not

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use aegis_updates_api::consent::MissingConsent;
 use aegis_updates_api::node_ref::NodeRef;
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, Preview, RollBack};
@@ -177,6 +178,17 @@ fn covers(request: &RollBack, node: &str) -> bool {
     nodes.is_none_or(|nodes| nodes.iter().any(|it| it == node))
 }
 
+/// Prints the command that proceeds, if a restore has ended because its hosts refused it. For any other
+/// rollback, the cluster's status has that command.
+pub(super) fn print_restore_advice(plan: &Plan, request: &RollBack) {
+    let missing = MissingConsent::of_plan(plan);
+    let losses = losses_by_node(&missing);
+    if !losses.is_empty() && plan.ended_at.is_some() {
+        let nodes = Vec::from_iter(plan.nodes.iter().map(|it| it.node.as_str()));
+        note!("{}", advice(&typed_arguments(), request, &losses, &nodes));
+    }
+}
+
 /// Returns the typed command with the consent that it lacks. That consent covers only the refusing
 /// nodes and those that the operator has named.
 fn advice(typed: &[String], request: &RollBack, losses: &Losses<'_>, nodes: &[&str]) -> String {
@@ -200,6 +212,17 @@ fn advice(typed: &[String], request: &RollBack, losses: &Losses<'_>, nodes: &[&s
 
 /// The models for which each refusing node needs consent.
 type Losses<'a> = BTreeMap<&'a str, Vec<&'a str>>;
+
+fn losses_by_node(missing: &[MissingConsent]) -> Losses<'_> {
+    let mut losses = Losses::new();
+    for group in missing.iter().filter(|it| !it.accept_loss.is_empty()) {
+        for node in &group.nodes {
+            let models = group.accept_loss.iter().map(String::as_str);
+            losses.insert(node.as_str(), models.collect());
+        }
+    }
+    losses
+}
 
 fn find_losses(preview: &Preview) -> Losses<'_> {
     let nodes = preview.waves.iter().flatten();

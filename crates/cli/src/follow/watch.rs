@@ -147,6 +147,7 @@ async fn run(
             super::excerpts::print_for_plan(session, &plan_response.plan).await;
             if !is_table {
                 findings::note_pause(&plan_response.plan);
+                note_failed_rollback(&plan_response.plan, summary.as_ref());
             }
             if !is_table && let Some(text) = receipt::still_out(&plan_response.plan, summary.as_ref()) {
                 note!("{text}");
@@ -253,6 +254,15 @@ impl Screen {
             erase(self.0);
         }
         self.0 = 0;
+    }
+}
+
+/// Prints how to repeat the plan's failed rollback, for a caller whose standard output is a document.
+fn note_failed_rollback(plan: &Plan, summary: Option<&Summary>) {
+    let subject = Some(plan.id.to_string());
+    let waits = summary.into_iter().flat_map(|it| &it.waits);
+    for wait in waits.filter(|it| it.code == ROLLBACK_FAILED && it.subject == subject) {
+        note!("{}", status::sentence(wait).join("\n"));
     }
 }
 

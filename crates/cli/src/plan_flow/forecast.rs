@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates_api::consent::MissingConsent;
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::node_ref::NodeRef;
+use aegis_updates_api::plan::{NodeStatus, Plan};
 use aegis_updates_api::plans::Preview;
 use aegis_updates_host_os::shell_quote;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::spec::Kind;
 
 use crate::exit::Exit;
 use crate::output::term::{self, note};
@@ -75,15 +77,16 @@ impl<'a> KnownRefusal<'a> {
         let is_drain = |node: &&PreviewNode| node.forecast.drain_loses.is_some();
         match self.refusing.iter().any(is_drain) {
             true => self.print_drain_advice(&command_without(&typed, &[])),
-            false => note!("{}", advice(&typed, &self.groups(), &names(&self.others))),
+            false => note!(
+                "{}",
+                advice(&typed, &groups(self.missing), &names(&self.others))
+            ),
         }
     }
 
     /// Prints the `node drain` command with the consent that its one node needs.
     pub(crate) fn print_drain_advice(&self, command: &str) {
-        for (flags, nodes) in self.groups() {
-            note!("To proceed {}", flags.describe(&nodes, command.to_owned()));
-        }
+        print_drain_commands(command, self.missing);
     }
 
     /// Splits the plan's nodes, if the only objection is that some have no data directory.
@@ -102,21 +105,45 @@ impl<'a> KnownRefusal<'a> {
                 "this plan leaves out {omitted_names}, where a restart erases all data because there is no --data-dir"
             ),
             omitted_names,
-            advice: advice(&typed, &self.groups(), &[]),
+            advice: advice(&typed, &groups(self.missing), &[]),
         })
     }
+}
 
-    /// Groups the refusing nodes by the flags that they need.
-    fn groups(&self) -> BTreeMap<Flags<'a>, Vec<&'a str>> {
-        let group = |consent: &'a MissingConsent| {
-            let flags = Flags {
-                losses: consent.accept_loss.iter().map(String::as_str).collect(),
-                skips_rehearsal: consent.skip_rehearsal,
-            };
-            (flags, consent.nodes.iter().map(NodeName::as_str).collect())
-        };
-        self.missing.iter().map(group).collect()
+/// Prints the commands that proceed, if a plan has ended because its hosts refused it.
+pub(crate) fn print_advice_after(plan: &Plan) {
+    let missing = MissingConsent::of_plan(plan);
+    // An active plan would block a new one.
+    if missing.is_empty() || plan.ended_at.is_none() {
+        return;
     }
+    let typed = typed_arguments();
+    if plan.kind == Kind::Drain {
+        return print_drain_commands(&command_without(&typed, &[]), &missing);
+    }
+    let has_refused = |node: &NodeName| missing.iter().any(|it| it.nodes.contains(node));
+    let nodes = plan.nodes.iter();
+    let others = nodes.filter(|it| it.status != NodeStatus::Updated && !has_refused(&it.node));
+    let others = Vec::from_iter(others.map(|it| it.node.as_str()));
+    note!("{}", advice(&typed, &groups(&missing), &others));
+}
+
+fn print_drain_commands(command: &str, missing: &[MissingConsent]) {
+    for (flags, nodes) in groups(missing) {
+        note!("To proceed {}", flags.describe(&nodes, command.to_owned()));
+    }
+}
+
+/// Groups the refusing nodes by the flags that they need.
+fn groups(missing: &[MissingConsent]) -> BTreeMap<Flags<'_>, Vec<&str>> {
+    let entries = missing.iter().map(|consent| {
+        let flags = Flags {
+            losses: consent.accept_loss.iter().map(String::as_str).collect(),
+            skips_rehearsal: consent.skip_rehearsal,
+        };
+        (flags, consent.nodes.iter().map(NodeName::as_str).collect())
+    });
+    entries.collect()
 }
 
 /// A plan without the nodes that would refuse it.

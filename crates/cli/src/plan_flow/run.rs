@@ -14,7 +14,7 @@ use aegis_updates_model::plans::origins::archive_digest;
 use aegis_updates_model::plans::spec::Kind;
 
 use super::approval;
-use super::forecast::{KnownRefusal, Omission, warn_of_consent};
+use super::forecast::{KnownRefusal, Omission, print_advice_after, warn_of_consent};
 use super::obstacles::StagingObstacle;
 use super::prompt::{is_up_to_date, previewed};
 use crate::exit::{Exit, Failure};
@@ -119,6 +119,10 @@ pub(crate) async fn run_plan(
     let exit = follow(session, &id, detach).await?;
     if let Some(refusal) = refusal.filter(|_| exit == Exit::PlanFailed) {
         refusal.print_advice();
+    } else if matches!(exit, Exit::PlanFailed | Exit::RolledBack)
+        && let Ok(response) = session.client.plan(&id).await
+    {
+        print_advice_after(&response.plan);
     }
     if let Some(omission) = omission.filter(|_| exit == Exit::Reached && !detach) {
         match erasure {

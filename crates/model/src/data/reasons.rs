@@ -265,6 +265,22 @@ impl Finding {
     }
 }
 
+impl Objection {
+    /// Returns the options that the message asks for, as a finding. Returns `None` if no option helps.
+    pub fn required_options(&self) -> Option<NodeFinding> {
+        let (models, skips_rehearsal) = match self {
+            Self::WouldLose { consent, .. } | Self::WouldMissWrites { consent, .. } => {
+                (consent.models.clone(), false)
+            }
+            Self::ConversionNotRehearsed { consent, .. } => (consent.models.clone(), true),
+            Self::NotRehearsed(why) if !why.is_disk_full() => (BTreeSet::new(), true),
+            Self::Failed(DataError::Blind { model }) => (BTreeSet::from([model.clone()]), false),
+            _ => return None,
+        };
+        Some(NodeFinding::refused(models, skips_rehearsal))
+    }
+}
+
 impl From<WrongState> for Objection {
     fn from(state: WrongState) -> Self {
         Self::Failed(state.into())
@@ -323,11 +339,8 @@ fn login_advice(login: &Option<DataError>) -> String {
 fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> String {
     let advice = match action {
         _ if losses.iter().any(Loss::is_unsaved) => UNSAVED_ADVICE,
-        Action::Restart | Action::RestartInMemory => {
-            "Consent covers the whole plan, so use --nodes to give this node its own. "
-        }
         Action::Rollback => "Use --accept-loss-on NODE to limit consent to this node. ",
-        Action::BadRelease | Action::Stop | Action::StopInMemory => "",
+        _ => "",
     };
     let losses = join(losses, "; ");
     let subject = match action {

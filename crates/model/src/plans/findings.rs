@@ -1,5 +1,6 @@
 //! What a node's data checks have found, in the form that reports, plans and the API carry.
 
+use std::collections::BTreeSet;
 use std::iter::repeat;
 
 use serde::{Deserialize, Serialize};
@@ -44,6 +45,11 @@ pub enum FindingKind {
     StrandsWrites,
     /// The plan may pause for this finding.
     NeedsReview { risk: Risk },
+    /// The host has refused the plan, and asked for these options. The node's failure has the reason.
+    Refused {
+        accept_loss: BTreeSet<String>,
+        skip_rehearsal: bool,
+    },
     /// Only a rehearsal's report and `plan show` list it.
     Detail,
     /// A loss, a risk or a check that did not run. A kind from a later version is read as this one.
@@ -89,6 +95,22 @@ impl NodeFinding {
     pub fn forgets(data: Vec<String>) -> Self {
         let text = format!("a restart forgets: {}", data.join(", "));
         Self::new(FindingKind::Forgets { data }, text)
+    }
+
+    pub fn refused(accept_loss: BTreeSet<String>, skip_rehearsal: bool) -> Self {
+        let mut text = "the host refused to proceed without".to_owned();
+        if !accept_loss.is_empty() {
+            text += " --accept-loss ";
+            text += &Vec::from_iter(accept_loss.iter().cloned()).join(",");
+        }
+        if skip_rehearsal {
+            text += " --skip-rehearsal";
+        }
+        let kind = FindingKind::Refused {
+            accept_loss,
+            skip_rehearsal,
+        };
+        Self::new(kind, text)
     }
 
     /// Pairs texts with their kinds. A text without one is shown in full.

@@ -140,6 +140,7 @@ impl From<Objection> for Failure {
                     ..
                 }
             ),
+            required_options: objection.required_options().map(Box::new),
             ..Self::new(kind, objection.to_string())
         }
     }

@@ -15,6 +15,7 @@ use aegis_updates_model::fleet::observation::Database;
 use aegis_updates_model::fleet::spread::Spread;
 use aegis_updates_model::fleet::view::Replication;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::statement_watch::Watch;
 use aegis_updates_model::statements::{Counters, Unread};
@@ -271,6 +272,9 @@ pub struct Failure {
     /// The refusal protects only what the running process holds in memory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_with_process: bool,
+    /// The options with which the data checks would proceed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub required_options: Option<Box<NodeFinding>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -335,6 +339,7 @@ impl Failure {
             is_own: false,
             is_refusal: false,
             ends_with_process: false,
+            required_options: None,
         }
     }
 }

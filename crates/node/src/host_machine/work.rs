@@ -365,7 +365,17 @@ pub(super) fn fail_with_effect_error(
         Some(flag) => add_timeout_flag(context, failure.detail.clone(), flag),
         None => failure.detail.clone(),
     };
+    report_required_options(context, failure);
     fail(context, step, class, detail)
+}
+
+/// Reports the options that a refused command lacks. An automatic rollback has no such command.
+fn report_required_options(context: &mut StepContext, failure: &Failure) {
+    let policy = context.work().and_then(|it| it.intent.data_policy.as_ref());
+    let is_automatic = policy.is_some_and(|it| it.recovery);
+    if !is_automatic && let Some(finding) = failure.required_options.as_deref() {
+        reports::report(context, Report::data(vec![finding.clone()], false));
+    }
 }
 
 /// Returns the command-line flag that limits the effect of this part, if there is one.

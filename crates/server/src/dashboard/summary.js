@@ -4,7 +4,7 @@
 /** @typedef {{text: string, kind: FindingKind}} Finding */
 /** @typedef {{node: string, status: string, findings: Finding[], crashes?: number}} PlanNode */
 
-const ROUTINE = ["checked", "carried", "replayed", "held", "copied", "detail"];
+const ROUTINE = ["checked", "carried", "replayed", "held", "copied", "refused", "detail"];
 
 /** @type {(finding: Finding) => boolean} */
 export const isRoutine = ({ kind }) => ROUTINE.includes(kind.type);

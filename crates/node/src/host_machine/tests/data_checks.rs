@@ -8,9 +8,11 @@
 //! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
 //! `finish` runs until it reports a result. `rollback(false)` is the rollback of a healthy node.
 
+use aegis_updates_model::data::{DataError, Objection};
 use aegis_updates_model::fleet::intent::Goal;
-use aegis_updates_model::fleet::observation::IntentResult;
+use aegis_updates_model::fleet::observation::{IntentResult, Report};
 use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::plans::findings::NodeFinding;
 
 use super::harness::{Harness, new, rollback, stage, update};
 use crate::host_machine::{Failure, FailureKind, Input};
@@ -124,6 +126,24 @@ fn failed_rehearsal_drains_nothing() {
     ));
     assert_eq!(position(&harness, "drain"), None);
     harness.assert_clean();
+}
+
+#[test]
+fn refusal_reports_the_options_that_proceed() {
+    let mut harness = Harness::new();
+    let model = "vault".to_owned();
+    let finding = NodeFinding::refused([model.clone()].into(), false);
+    let objection = Objection::Failed(DataError::Blind { model });
+    harness.failures = vec![("rehearse", Failure::from(objection)); 100];
+    assert!(matches!(
+        run_with_data_checks(&mut harness, stage(Some("url"))),
+        IntentResult::Failed { .. }
+    ));
+    assert!(
+        harness
+            .reports
+            .contains(&Report::data(vec![finding], false))
+    );
 }
 
 #[test]
