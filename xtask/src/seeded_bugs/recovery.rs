@@ -82,8 +82,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "recovery-accepts-loss",
         "crates/node/src/data/decision/mod.rs",
-        ".partition(|loss| facts.consent_covers(&loss.model));",
-        ".partition(|loss| facts.consent_covers(&loss.model) || PLANTED && policy.recovery);",
+        "let Err(consent) = checked else {",
+        "let Some(consent) = checked.err().filter(|_| !(PLANTED && policy.recovery)) else {",
     ),
     // R1: a primary that responds is stopped after its handover has failed.
     patch(

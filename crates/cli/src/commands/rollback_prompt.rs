@@ -62,7 +62,8 @@ impl Prompt<'_> {
                 return Ok(Some(Exit::NeedsOperator));
             }
             self.print_warnings(&preview);
-            let losses = find_losses(&preview);
+            let missing = MissingConsent::find(&preview.waves);
+            let losses = losses_by_node(&missing);
             if can_refuse && !losses.is_empty() {
                 term::error(format!(
                     "the data checks on {} would refuse this rollback. Nothing was changed",
@@ -222,12 +223,6 @@ fn losses_by_node(missing: &[MissingConsent]) -> Losses<'_> {
         }
     }
     losses
-}
-
-fn find_losses(preview: &Preview) -> Losses<'_> {
-    let nodes = preview.waves.iter().flatten();
-    let losses = nodes.map(|it| (it.node.as_str(), Vec::from_iter(it.forecast.losses())));
-    losses.filter(|(_, models)| !models.is_empty()).collect()
 }
 
 #[cfg(test)]

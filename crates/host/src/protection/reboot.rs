@@ -128,16 +128,10 @@ async fn store_writes(protector: &Protector, policy: &DataPolicy) -> Result<bool
     }
     match protector.standby.cover_drain().await {
         Ok(is_running) => Ok(is_running),
-        Err(_) if policy.accepts(REPLICATED_WRITES) => Ok(false),
-        Err(why) => {
-            let mut models = policy.accept_loss.clone();
-            models.insert(REPLICATED_WRITES.to_owned());
-            let consent = Consent {
-                models,
-                is_automatic: false,
-            };
-            Err(Objection::WouldMissWrites { why, consent })
-        }
+        Err(why) => match Consent::check_model(policy, REPLICATED_WRITES) {
+            Ok(()) => Ok(false),
+            Err(consent) => Err(Objection::WouldMissWrites { why, consent }),
+        },
     }
 }
 

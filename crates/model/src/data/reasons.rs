@@ -14,6 +14,7 @@ use super::reading::{Amount, Loss};
 use super::status::LostData;
 use crate::base::duration::{Millis, format_duration};
 use crate::base::text::format_names;
+use crate::plans::data_policy::DataPolicy;
 use crate::plans::findings::{FindingKind, NodeFinding};
 
 /// Measured times are rounded up to this, so that similar nodes report the same finding.
@@ -265,6 +266,34 @@ impl Finding {
     }
 }
 
+impl Consent {
+    /// Decides whether `policy` allows a loss in the models `at_stake`. Every refusal of a loss gets its
+    /// `Consent` here. Accepting `other-files` also covers the models `in_other_files`.
+    pub fn check(
+        policy: &DataPolicy,
+        at_stake: &BTreeSet<String>,
+        in_other_files: &BTreeSet<String>,
+    ) -> Result<(), Self> {
+        let missing = at_stake - &policy.accepted(in_other_files);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Self {
+            models: &missing | &policy.accept_loss,
+            is_automatic: policy.recovery,
+        })
+    }
+
+    /// Like `check`, for one model that `other-files` does not cover.
+    pub fn check_model(policy: &DataPolicy, model: &str) -> Result<(), Self> {
+        Self::check(
+            policy,
+            &BTreeSet::from([model.to_owned()]),
+            &BTreeSet::new(),
+        )
+    }
+}
+
 impl Objection {
     /// Returns the options that the message asks for, as a finding. Returns `None` if no option helps.
     pub fn required_options(&self) -> Option<NodeFinding> {
@@ -422,4 +451,22 @@ fn describe_fewer_records(loss: &Loss) -> String {
 pub fn does_not_start(detail: &str) -> Objection {
     let detail = detail.to_owned();
     Objection::DoesNotStart { detail }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consent_adds_only_the_uncovered_models_to_the_accepted_ones() {
+        let set = |models: &[&str]| BTreeSet::from_iter(models.iter().map(|it| (*it).to_owned()));
+        let policy = DataPolicy::new(&["other-files".to_owned()], false).unwrap();
+        let check = |models: &[&str]| Consent::check(&policy, &set(models), &set(&["graph"]));
+        assert_eq!(check(&["graph"]), Ok(()));
+        let consent = check(&["graph", "vault"]).unwrap_err();
+        assert_eq!(consent.models, set(&["other-files", "vault"]));
+        assert!(!consent.is_automatic);
+        let consent = Consent::check_model(&DataPolicy::recovery(), "vault").unwrap_err();
+        assert!(consent.is_automatic);
+    }
 }

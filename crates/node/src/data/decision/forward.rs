@@ -9,10 +9,10 @@
 //! A downgrade converts what its target cannot read. So does a restart after an unverified rollback,
 //! because it returns to the files from before that rollback's conversions.
 
-use aegis_updates_model::data::{Loss, Objection, Start, does_not_start, merge};
+use aegis_updates_model::data::{Consent, Loss, Objection, Start, does_not_start, merge};
 
 use super::conversion::Conversions;
-use super::proposal::{Proposal, consent, keep_files, survivors};
+use super::proposal::{Proposal, keep_files, survivors};
 use crate::data::evidence::{self, Facts, Situation, Stop, lost_with_process};
 
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
@@ -21,18 +21,18 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
         || facts.task.is_downgrade && !facts.layout.convertible.is_empty();
     let rehearsal_applies = is_rehearsed(facts) && known.is_empty() && !may_convert;
     let skips_trial = facts.task.policy.skip_rehearsal;
-    if rehearsal_applies || (skips_trial && !is_conversion_at_stake(facts)) {
+    let unaccepted = consent_to_drop_conversion(facts);
+    if rehearsal_applies || (skips_trial && unaccepted.is_none()) {
         return Ok(keep_files(known));
     }
-    let evidence = match evidence::gather(facts) {
+    let evidence = match (evidence::gather(facts), unaccepted) {
         // `--skip-rehearsal` alone would be refused again. `decide` handles a trial that saw a loss.
-        Err(Stop::Objection(Objection::NotRehearsed(why)))
-            if is_conversion_at_stake(facts) && !facts.has_seen_shortfall() =>
+        (Err(Stop::Objection(Objection::NotRehearsed(why))), Some(consent))
+            if !facts.has_seen_shortfall() =>
         {
-            let consent = consent(&facts.task.policy, facts.layout.convertible.clone());
             return Err(Objection::ConversionNotRehearsed { why, consent }.into());
         }
-        evidence => evidence?,
+        (evidence, _) => evidence?,
     };
     let reading = evidence.target.map_err(does_not_start)?;
     let shortfall = evidence.shortfall;
@@ -57,13 +57,14 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     Ok(Proposal { losses, start })
 }
 
-/// Whether a start without a trial would replace converted files with ones that only their writer
-/// is known to read, and the operator has not accepted that. A conversion needs a trial as its proof.
-fn is_conversion_at_stake(facts: &Facts) -> bool {
-    let mut convertible = facts.layout.convertible.iter();
-    facts.situation.undoes_conversion()
-        && facts.task.target != facts.writer
-        && convertible.any(|model| !facts.consent_covers(model))
+/// Returns the consent that a start without a trial lacks, if it would replace converted files with ones
+/// that only their writer is known to read. A conversion needs a trial as its proof.
+fn consent_to_drop_conversion(facts: &Facts) -> Option<Consent> {
+    if !facts.situation.undoes_conversion() || facts.task.target == facts.writer {
+        return None;
+    }
+    let (policy, layout) = (&facts.task.policy, &facts.layout);
+    Consent::check(policy, &layout.convertible, &layout.in_other_files).err()
 }
 
 /// Returns what the target has just lost. The rehearsal of a retry assumes that it would do so again.

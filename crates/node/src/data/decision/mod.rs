@@ -2,7 +2,7 @@
 //! or a refusal. Every update, restart, retry and rollback comes here.
 //!
 //! The module for the task's `RestoreChoice` proposes a start and lists its losses. Every proposal
-//! then passes `require_consent`, which refuses it unless `--accept-loss` covers each model with a loss.
+//! then passes `require_consent`, which refuses it unless `Consent::check` allows each of its losses.
 //! An automatic rollback accepts no loss, so it proceeds only if it keeps everything. The exception is
 //! a database without a data directory: see `without_directory`.
 //!
@@ -26,12 +26,11 @@ use std::collections::BTreeSet;
 
 pub(super) use self::expiry::Reachable;
 pub(super) use self::other_files::finished_trial;
-pub(super) use self::proposal::consent;
 use self::proposal::{Proposal, keep_files};
 pub(super) use self::verification::{Basis, Expected, Tolerance, Verdict, is_explained, judge};
 use aegis_updates_model::data::{
-    Action, Amount, CopyId, CopyInfo, CopyKind, DataError, DataTask, Finding, Loss, Objection,
-    Reading, Restore, Start, Storage, merge, models_of, newest,
+    Action, Amount, Consent, CopyId, CopyInfo, CopyKind, DataError, DataTask, Finding, Loss,
+    Objection, Reading, Restore, Start, Storage, merge, models_of, newest,
 };
 use aegis_updates_model::forecast::POINTS_MODEL;
 use aegis_updates_model::plans::data_policy::MOVED_WRITES;
@@ -177,14 +176,14 @@ fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
 fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
     let Proposal { losses, mut start } = proposal;
     let policy = &facts.task.policy;
-    let (accepted, refused): (Vec<_>, Vec<_>) = losses
-        .into_iter()
-        .partition(|loss| facts.consent_covers(&loss.model));
-    if refused.is_empty() {
-        let accepted = accepted.into_iter().map(Finding::Accepted);
+    let checked = Consent::check(policy, &models_of(&losses), &facts.layout.in_other_files);
+    let Err(consent) = checked else {
+        let accepted = losses.into_iter().map(Finding::Accepted);
         start.findings.extend(accepted);
         return Ok(start);
-    }
+    };
+    let mut refused = losses;
+    refused.retain(|loss| !facts.consent_covers(&loss.model));
     let action = match facts.layout.storage {
         _ if facts.task.is_rollback => Action::Rollback,
         Storage::Memory => Action::RestartInMemory,
@@ -198,7 +197,7 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
     Err(Stop::Objection(Objection::WouldLose {
         action,
         login: login.filter(|_| needs_export).cloned(),
-        consent: consent(policy, models_of(&refused)),
+        consent,
         is_only_in_memory: refused.iter().all(|loss| ends_with_process(facts, loss)),
         losses: refused,
     }))

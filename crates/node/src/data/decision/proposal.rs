@@ -2,23 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::data::{Amount, Consent, Loss, Reading, Start};
-use aegis_updates_model::plans::data_policy::DataPolicy;
+use aegis_updates_model::data::{Amount, Loss, Reading, Start};
 
 use crate::data::evidence::Facts;
 
 pub(crate) struct Proposal {
     pub losses: Vec<Loss>,
     pub start: Start,
-}
-
-/// Returns the consent to lose `models` in addition to what the policy accepts.
-pub(crate) fn consent(policy: &DataPolicy, mut models: BTreeSet<String>) -> Consent {
-    models.extend(policy.accept_loss.iter().cloned());
-    Consent {
-        models,
-        is_automatic: policy.recovery,
-    }
 }
 
 /// Proposes a start on the files as they are.

@@ -2,14 +2,13 @@
 //! writes refuses the restart. Lesser gaps become remarks.
 
 use aegis_updates_model::data::{
-    Action, Amount, CopyKind, DataError, DataTask, Files, Finding, Loss, LossCause, LostData,
-    Objection, Storage,
+    Action, Amount, Consent, CopyKind, DataError, DataTask, Files, Finding, Loss, LossCause,
+    LostData, Objection, Storage,
 };
 use aegis_updates_model::plans::data_policy::{MOVED_WRITES, OTHER_FILES, REPLICATED_WRITES};
 
 use super::host::DataHost;
 use super::step::Step;
-use crate::data::decision::consent;
 use crate::data::evidence::{Facts, Live};
 
 impl<H: DataHost> Step<'_, H> {
@@ -44,7 +43,9 @@ impl<H: DataHost> Step<'_, H> {
         &mut self,
         task: &DataTask,
     ) -> Result<(), Objection> {
-        if !task.policy.recovery && !task.policy.accepts(OTHER_FILES) {
+        if !task.policy.recovery
+            && let Err(consent) = Consent::check_model(&task.policy, OTHER_FILES)
+        {
             let changes = Amount::Changes {
                 now: None,
                 copy: None,
@@ -53,7 +54,7 @@ impl<H: DataHost> Step<'_, H> {
             return Err(Objection::WouldLose {
                 action: Action::Rollback,
                 losses: vec![Loss::new(OTHER_FILES, changes)],
-                consent: consent(&task.policy, [OTHER_FILES.to_owned()].into()),
+                consent,
                 login: None,
                 is_only_in_memory: false,
             });
@@ -68,15 +69,17 @@ impl<H: DataHost> Step<'_, H> {
         why: DataError,
     ) -> Result<Vec<Finding>, Objection> {
         let policy = &facts.task.policy;
-        if policy.accepts(REPLICATED_WRITES) || policy.recovery && self.records.may_miss_writes() {
-            return Ok(vec![Finding::WritesNotStored(why)]);
-        }
+        // An automatic rollback inherits this consent from its update.
+        let is_inherited = policy.recovery && self.records.may_miss_writes();
+        let consent = match Consent::check_model(policy, REPLICATED_WRITES) {
+            Err(consent) if !is_inherited => consent,
+            _ => return Ok(vec![Finding::WritesNotStored(why)]),
+        };
         // A database that is down misses them whatever happens next.
         if facts.live == Live::Stopped && facts.task.is_rollback {
             let lost = LostData::new(REPLICATED_WRITES, None, LossCause::Interrupted);
             return Ok(vec![Finding::Lost(lost)]);
         }
-        let consent = consent(policy, [REPLICATED_WRITES.to_owned()].into());
         Err(Objection::WouldMissWrites { why, consent })
     }
 }
