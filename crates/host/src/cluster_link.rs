@@ -72,6 +72,12 @@ pub trait ClusterLink: Send + Sync + 'static {
         Box::pin(async { false })
     }
 
+    /// Asks a peer's daemon whether its database runs without a data directory. Returns `None` if it
+    /// does not respond.
+    fn is_in_memory(&self, _peer: &Peer) -> BoxFuture<'_, Option<bool>> {
+        Box::pin(async { Some(false) })
+    }
+
     /// Returns the `host:port` of each database whose host an operator has marked down.
     fn marked_down_databases(&self) -> Vec<String> {
         Vec::new()

@@ -232,7 +232,7 @@ fn drained_report(plan: &Plan) -> Vec<String> {
 fn reboot_advice(outlook: Option<Outlook>) -> &'static str {
     match outlook {
         Some(Outlook::RebootMayLoseData) => "A reboot can still lose data.",
-        Some(Outlook::RebootKeepsData) => "You can reboot the host now, if it runs no other node.",
+        Some(Outlook::RebootKeepsData) => "You can reboot the host now.",
         _ => {
             "Its daemon reported no export, so a reboot may lose whatever the database holds only in \
              memory. For Aegis, that includes the secrets and the shield's settings, and the node also \
@@ -250,7 +250,7 @@ mod tests {
         assert!(reboot_advice(None).contains("a reboot may lose"));
         assert_eq!(
             reboot_advice(Some(Outlook::RebootKeepsData)),
-            "You can reboot the host now, if it runs no other node."
+            "You can reboot the host now."
         );
         assert_eq!(
             reboot_advice(Some(Outlook::RebootMayLoseData)),

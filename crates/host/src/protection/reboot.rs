@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use aegis_updates_host_database::Peer;
 use aegis_updates_host_os::is_local_address;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -148,8 +149,14 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
         notes.push(RebootNote::ReplicatedWrites);
     }
     if !neighbors.is_empty() && !protector.secrets.exports_at_shutdown() {
-        notes.push(RebootNote::SharedHost(neighbors));
+        let names = neighbors.iter().map(|peer| peer.name.clone());
+        notes.push(RebootNote::SharedHost(names.collect()));
     }
+    let checks = neighbors.into_iter().map(|peer| async move {
+        let is_in_memory = site.link.is_in_memory(&peer).await;
+        RebootNote::of_neighbor(peer.name, is_in_memory)
+    });
+    notes.extend(join_all(checks).await.into_iter().flatten());
     let mut unprotected = session.find_unprotected().await;
     unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
     let mut findings = Vec::from_iter(notes.iter().map(NodeFinding::notice));
@@ -164,10 +171,10 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     }))
 }
 
-async fn nodes_on_this_host(site: &Site) -> Vec<String> {
+async fn nodes_on_this_host(site: &Site) -> Vec<Peer> {
     let lookups = site.link.peers().into_iter().map(|peer| async move {
         let address = timeout(RESOLVE_TIMEOUT, resolve_one(&peer.address)).await;
-        is_local_address(address.ok()?.ok()?.ip()).then_some(peer.name)
+        is_local_address(address.ok()?.ok()?.ip()).then_some(peer)
     });
     join_all(lookups).await.into_iter().flatten().collect()
 }

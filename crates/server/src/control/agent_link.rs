@@ -22,6 +22,7 @@ use aegis_updates_model::fleet::handover::HandoverFacts;
 use aegis_updates_model::fleet::intent::Permit;
 use aegis_updates_model::fleet::observation::Observation;
 use aegis_updates_model::fleet::view::Sample;
+use aegis_updates_model::forecast::Forecast;
 use aegis_updates_model::plans::balancer_waits::{self, BalancerWait};
 use aegis_updates_model::plans::spec::{DrainExpiry, Release};
 use aegis_updates_model::releases::repository::Repository;
@@ -34,10 +35,11 @@ use tokio::sync::watch;
 
 use super::member_service::MemberService;
 use super::peers::client;
-use super::peers::wire::{ChunkRequest, NO_PEERS, PermitRequest, SOURCES};
+use super::peers::wire::{ChunkRequest, FORECAST, NO_PEERS, PermitRequest, SOURCES};
 use super::service::{StatusService as _, WriteError};
 
 const SOURCES_TIMEOUT: Duration = Duration::from_millis(1_500);
+const FORECAST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects the agent of `node` to the member in the same daemon.
 pub struct AgentLink {
@@ -134,6 +136,25 @@ impl ClusterLink for AgentLink {
             }
             let responses = futures_util::future::join_all(requests).await;
             !responses.is_empty() && responses.iter().all(|it| matches!(it, Ok(true)))
+        })
+    }
+
+    fn is_in_memory(&self, peer: &Peer) -> BoxFuture<'_, Option<bool>> {
+        let (replica, name) = (self.member_service.replica(), peer.name.parse::<NodeName>());
+        let member = name
+            .ok()
+            .and_then(|name| Some(replica.state().nodes.get(&name)?.member));
+        Box::pin(async move {
+            let (member, peers) = (member?, replica.member().peer_client());
+            let request = client::request::<(), Option<Forecast>>(
+                &peers,
+                member,
+                FORECAST,
+                &(),
+                FORECAST_TIMEOUT,
+            );
+            let forecast = request.await.ok().flatten()?;
+            Some(!forecast.erases.is_empty())
         })
     }
 

@@ -62,3 +62,14 @@ fn worst_reboot_note_decides_the_outlook() {
         assert_eq!(notes.iter().map(RebootNote::outlook).max(), expected);
     }
 }
+
+#[test]
+fn neighbor_without_a_known_data_directory_may_lose_data() {
+    let note = |is_in_memory| RebootNote::of_neighbor("n2".to_owned(), is_in_memory);
+    assert_eq!(note(Some(false)), None);
+    for is_in_memory in [Some(true), None] {
+        let note = note(is_in_memory).unwrap();
+        assert_eq!(note.outlook(), Outlook::RebootMayLoseData);
+        assert!(note.to_string().contains("n2"), "{note}");
+    }
+}

@@ -45,6 +45,12 @@ pub enum RebootNote {
         format_names(.0)
     )]
     SharedHost(Vec<String>),
+    #[error("a reboot also erases the data of {0}, which runs on the same host without --data-dir")]
+    NeighborInMemory(String),
+    #[error(
+        "a reboot also stops {0} on the same host, and erases its data if it has no --data-dir. Its daemon did not respond"
+    )]
+    NeighborUnchecked(String),
 }
 
 /// Fails if stopping the database would lose data that `policy` does not accept. It stores no records,
@@ -160,6 +166,15 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
 }
 
 impl RebootNote {
+    /// Returns the note for another node on the same host, unless it is known to have a data directory.
+    pub fn of_neighbor(name: String, is_in_memory: Option<bool>) -> Option<Self> {
+        match is_in_memory {
+            Some(false) => None,
+            Some(true) => Some(Self::NeighborInMemory(name)),
+            None => Some(Self::NeighborUnchecked(name)),
+        }
+    }
+
     pub const fn outlook(&self) -> Outlook {
         match self {
             Self::Exported(_) => Outlook::RebootKeepsData,
