@@ -300,7 +300,7 @@ refusals! {
         "run `aegis-updates scope list` to list the scopes";
     #[error("`{id}` is not a token with an approval key")]
     NoApproverToken { id: String } = "no_approver_token", Unprocessable, Client,
-        "create one with `aegis-updates token create --id {id} --role approver --key FILE.pub`";
+        "run `aegis-updates token create --id NEW_ID --role approver --key FILE.pub` with an ID that `aegis-updates token list` does not show, and name that ID in --approvers";
     #[error("snapshot epoch {epoch} must be later than {newest}, which already has a state snapshot")]
     OldEpoch { epoch: u64, newest: u64 } = "old_epoch", Unprocessable, Client,
         "omit --epoch to use the next snapshot epoch";

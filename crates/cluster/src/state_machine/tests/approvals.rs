@@ -205,6 +205,9 @@ fn scope_requires_its_own_approvers() {
     };
     let unknown = cluster.apply_as_operator(scope("nobody", &[1]));
     assert!(matches!(unknown, Err(Refusal::NoApproverToken { .. })));
+    // The ID may belong to a token without a key, and could then not be created again.
+    let remedy = unknown.unwrap_err().remedy();
+    assert!(remedy.contains("token create --id NEW_ID"), "{remedy}");
     cluster.apply_as_operator(scope("anna", &[1, 2])).unwrap();
     let refused = cluster.apply_as_operator(execute());
     assert!(
