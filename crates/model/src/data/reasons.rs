@@ -298,6 +298,11 @@ impl Objection {
     /// Returns the options that the message asks for, as a finding. Returns `None` if no option helps.
     pub fn required_options(&self) -> Option<NodeFinding> {
         let (models, skips_rehearsal) = match self {
+            // The advice is not to roll it, so a command that proceeds would mislead.
+            Self::WouldLose {
+                action: Action::BadRelease,
+                ..
+            } => return None,
             Self::WouldLose { consent, .. } | Self::WouldMissWrites { consent, .. } => {
                 (consent.models.clone(), false)
             }
