@@ -1,5 +1,6 @@
 //! Cases for carried secrets, conversions and the comparison of values.
 
+use aegis_updates_node::data::host::DataHost as _;
 use aegis_updates_testbed::simulation::data::database::Rows;
 
 use super::*;
@@ -53,6 +54,36 @@ fn export_outlives_the_plan_only_while_its_import_is_due() {
         complete(procedure::catch_up(host, false)).unwrap();
         assert!(is_loss_reported(host));
     });
+}
+
+#[test]
+fn loss_of_a_secret_written_while_the_import_waits_is_reported() {
+    for (is_login_refused, has_newer) in
+        [(false, false), (false, true), (true, false), (true, true)]
+    {
+        with_host(DataConfig::default(), |host| {
+            put(host, VAULT, 1);
+            run(host, &update_to("new"));
+            crash(host);
+            if is_login_refused {
+                host.host.data.login_refused_until_ms = u64::MAX;
+                complete(procedure::catch_up(host, true)).unwrap_err();
+                host.host.data.login_refused_until_ms = 0;
+            } else {
+                // The monitor has noted the exit, and finds the next process unhealthy.
+                let memory = complete(host.memory()).unwrap();
+                host.host.data.records.carry_mut().note_exit(memory, None);
+                complete(procedure::postpone_import(host)).unwrap();
+            }
+            if has_newer {
+                put(host, VAULT, 2);
+            }
+            crash(host);
+            complete(procedure::catch_up(host, true)).unwrap();
+            assert_eq!(host.host.data.memory[VAULT], Rows::from([(1, 1)]));
+            assert_eq!(is_loss_reported(host), has_newer, "{is_login_refused}");
+        });
+    }
 }
 
 #[test]

@@ -80,7 +80,7 @@ impl<'a> SecretsMonitor<'a> {
             CarryStep::Recover => self.catch_up().await,
             CarryStep::Import => match self.protector.secrets.can_import().await {
                 true => self.catch_up().await,
-                false => Ok(Vec::new()),
+                false => self.postpone_import(carry).await.map(|()| Vec::new()),
             },
             CarryStep::RenewExport => {
                 match facts.plan {
@@ -163,8 +163,9 @@ impl<'a> SecretsMonitor<'a> {
         };
         session.state.observe_process().await?;
         let arming = self.arm_stop_unit(session.state.running()).await;
-        let is_new_process = self.holder.process.is_none() && session.state.running().is_some();
-        if is_new_process {
+        // A process can become the holder before it serves, while its import waits.
+        let is_new = self.holder.process.is_none() || session.state.records.carry().is_import_due();
+        if is_new && session.state.running().is_some() {
             record_keeps_secrets(&mut session).await?;
         }
         // The session may have adopted an export from a stop.
@@ -183,6 +184,17 @@ impl<'a> SecretsMonitor<'a> {
             Err(why) if lost.is_empty() => Err(why),
             _ => Ok(lost),
         }
+    }
+
+    /// Runs `procedure::postpone_import`, unless it has nothing to do or a step of a plan is running.
+    async fn postpone_import(&self, carry: &Carry) -> Result<(), DataError> {
+        if carry.is_import_due()
+            && carry.holder().is_none()
+            && let Some(mut session) = Session::try_begin(self.protector).await?
+        {
+            Box::pin(procedure::postpone_import(&mut session)).await?;
+        }
+        Ok(())
     }
 
     async fn renew_export(&self) -> Result<(), DataError> {

@@ -17,7 +17,7 @@ pub enum Carry {
     /// The holder has everything.
     Held(Contents, Holder),
     /// A holder has exited, and its successor may lack what it had. That successor becomes the
-    /// holder early if it is exported in turn.
+    /// holder early if it is exported in turn, or if its import must wait.
     Owed(Contents, Debt, Option<Holder>),
 }
 
@@ -40,6 +40,8 @@ pub struct Contents {
     pub(super) is_export_partial: bool,
     /// The export was made as systemd stopped a holder, and is not imported yet.
     pub(super) is_from_stop: bool,
+    /// The process to which the import that is due may have written already.
+    pub(super) import_target: Option<Run>,
     /// The database's version and settings keep its secrets in its files.
     pub(super) keeps_secrets: bool,
     /// The models whose loss has not reached the ledger yet.
@@ -58,6 +60,9 @@ pub struct Holder {
     /// Set if it was exported as systemd stopped it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) at_stop: Option<Activity>,
+    /// It is the holder only because its import must wait.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) awaits_import: bool,
 }
 
 impl Default for Carry {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::Export;
 use super::state::{Carry, Contents, Debt, Holder};
+use super::{Export, Run};
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -20,6 +20,8 @@ pub(super) struct Stored {
     is_from_stop: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_secrets: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    import_target: Option<Run>,
 }
 
 impl From<Stored> for Carry {
@@ -28,6 +30,7 @@ impl From<Stored> for Carry {
             export: stored.export,
             is_export_partial: stored.is_export_partial,
             is_from_stop: stored.is_from_stop,
+            import_target: stored.import_target,
             keeps_secrets: stored.keeps_secrets,
             lost: stored.lost,
         };
@@ -47,6 +50,7 @@ impl From<Carry> for Stored {
             lost: carry.lost().clone(),
             is_from_stop: carry.is_from_stop(),
             keeps_secrets: carry.keeps_secrets(),
+            import_target: carry.contents().import_target,
         }
     }
 }

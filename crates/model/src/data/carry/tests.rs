@@ -79,6 +79,37 @@ fn secrets_written_while_an_import_waits_are_in_doubt() {
 }
 
 #[test]
+fn interrupted_import_is_in_doubt_only_after_a_write_of_a_client() {
+    // The second process starts at 20. It waits, its import writes at 30, and it may wait again.
+    for (at_import, waits_again, at_exit, is_in_doubt) in [
+        (10, false, 30, false),
+        (10, true, 30, false),
+        (10, true, 35, true),
+        (25, false, 30, true),
+        (25, true, 30, true),
+    ] {
+        let mut carry = Carry::default();
+        carry.record_export(&exported(1), memory(1, Some(10)), None);
+        carry.note_exit(memory(20, Some(10)), None);
+        carry.postpone_import(memory(20, Some(10)));
+        // The daemon may restart at any time.
+        carry = serde_json::from_value(json!(carry)).unwrap();
+        carry.begin_import(memory(20, Some(at_import)));
+        carry = serde_json::from_value(json!(carry)).unwrap();
+        if waits_again {
+            carry.postpone_import(memory(20, Some(30)));
+        }
+        carry.note_exit(memory(40, Some(at_exit)), None);
+        assert!(carry.is_import_due());
+        assert_eq!(
+            carry.is_in_doubt(),
+            is_in_doubt,
+            "{at_import} {waits_again} {at_exit}"
+        );
+    }
+}
+
+#[test]
 fn secrets_that_the_host_saw_are_in_doubt_unless_their_holder_deleted_them() {
     // The host saw the vault at 10, and the next process starts at 20.
     for (written, emptied, is_in_doubt) in [

@@ -36,6 +36,7 @@ impl Carry {
                 fence,
                 volatile: same.map(|it| it.volatile.clone()).unwrap_or_default(),
                 at_stop: None,
+                awaits_import: false,
             }
         });
         self.enter(self.debt(), holder);
@@ -165,12 +166,29 @@ impl Carry {
     }
 
     /// Makes the running process the holder although its import must wait, so that its exit does not
-    /// lose its own secrets unnoticed. The import must not have written any.
+    /// lose its own secrets unnoticed. What it has stored so far counts as its own, unless an
+    /// interrupted import may have written it.
     pub fn postpone_import(&mut self, memory: MemoryState) {
-        if self.holder().is_none() {
-            self.contents_mut().is_export_partial |= memory.is_in_use();
-            self.follow(memory, None);
+        if !self.is_import_due() || self.holder().is_some() {
+            return;
         }
+        let contents = self.contents_mut();
+        let runs = contents.import_target.zip(memory.run);
+        let has_begun = runs.is_some_and(|(target, run)| target.is_same_as(run));
+        contents.is_export_partial |= memory.is_in_use() && !has_begun;
+        self.follow(memory, None);
+        if let Ok(holder) = self.holder_mut() {
+            holder.awaits_import = true;
+        }
+    }
+
+    /// Records that the import may write from now on. A process that has waited without a write of its
+    /// own stops being the holder, because the import's writes would look like a client's.
+    pub fn begin_import(&mut self, memory: MemoryState) {
+        if self.holder().is_some_and(|it| it.awaits_import) && self.is_export_current(memory) {
+            self.enter(self.debt(), None);
+        }
+        self.contents_mut().import_target = memory.run;
     }
 
     /// Makes the process that got the import the holder. `memory` must be from after the import.
@@ -186,6 +204,7 @@ impl Carry {
         contents.lost.extend(imported.lost);
         contents.is_export_partial = imported.follows_client_writes;
         contents.is_from_stop = false;
+        contents.import_target = None;
         let holder = holder.take();
         self.enter(None, holder);
         self.follow(memory, fence);

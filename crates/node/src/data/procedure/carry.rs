@@ -119,11 +119,23 @@ impl<H: DataHost> Step<'_, H> {
         before: MemoryState,
         fence: Option<Fence>,
     ) -> Result<(), DataError> {
+        let waiting = self.records.carry().clone();
+        self.records.carry_mut().begin_import(before);
         // The import replaces the evidence of what the predecessor held.
-        self.store().await?;
+        match self.store().await {
+            // A full disk must not prevent the import if that evidence is stored already.
+            Err(why) if why.is_disk_full() => {
+                *self.records.carry_mut() = waiting.clone();
+                self.store().await?;
+            }
+            stored => stored?,
+        }
         let export = self.records.carry().export();
         let written = self.host.import(export).await;
-        if let Err(DataError::ExportKeyLost { .. }) = written {
+        if let Err(why) = &written
+            && self.has_imported_nothing(why, before).await
+        {
+            *self.records.carry_mut() = waiting;
             self.records.carry_mut().postpone_import(before);
         }
         let written = written?;
@@ -147,6 +159,16 @@ impl<H: DataHost> Step<'_, H> {
             .records
             .carry_mut()
             .complete_import(imported, after, fence)?)
+    }
+
+    /// Whether an import that failed for this reason has certainly written no secret.
+    async fn has_imported_nothing(&mut self, why: &DataError, before: MemoryState) -> bool {
+        match why {
+            DataError::ExportKeyLost { .. } => true,
+            // The password can change in the middle of an import.
+            _ if why.is_login() => self.host.memory().await.is_ok_and(|it| it == before),
+            _ => *why == DataError::sealed(),
+        }
     }
 
     /// Finds out whether the running process has read its predecessor's secrets from the files.
@@ -225,6 +247,20 @@ pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Data
     let mut records = host.load().await?;
     records.carry_mut().clear_losses();
     host.store(&records).await
+}
+
+/// Follows a running process that cannot take its import yet, so that its exit does not lose its own
+/// secrets unnoticed.
+pub async fn postpone_import(host: &mut impl DataHost) -> Result<(), DataError> {
+    let mut step = Step::load(host).await?;
+    if step.records.carry_between_restarts().is_some()
+        && let Process::Running(_) = step.host.observe_process().await?
+    {
+        let memory = step.host.memory().await?;
+        step.records.carry_mut().postpone_import(memory);
+        step.store().await?;
+    }
+    Ok(())
 }
 
 /// Brings the carry up to date outside a planned restart: notes the holder's exit, imports into its

@@ -30,7 +30,7 @@ mod step;
 mod unchecked;
 mod verify;
 
-pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};
+pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash, postpone_import};
 pub use self::copies::{check_room, expire_copies, retire_whole_copies, whole_copy_of};
 pub use self::crashes::{check_after_crash, confirm_crash_findings};
 pub use self::prepare::{Prepared, protect, rehearse};
