@@ -293,6 +293,7 @@ impl Driver {
                 .fence
                 .note_progress(self.host.is_restart_progressing(self.clock.now().ms));
             protector.note_failing(self.host.is_failing());
+            protector.note_losses(&self.host.ledger);
         }
         while let Some(action) = actions.pop_front() {
             self.perform(background, action).await?;

@@ -1,4 +1,5 @@
-//! Moves and expires the copies of the data directory, and remembers that there are none.
+//! Moves and expires the copies of the data directory, and remembers that there are none. It also
+//! expires the undelivered statements.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -7,11 +8,13 @@ use std::time::Duration;
 
 use aegis_updates_host_database::CopyStore;
 use aegis_updates_host_os::{MutexExt as _, run_blocking};
+use aegis_updates_model::data::error::DataError;
 use aegis_updates_node::data::procedure;
 use tokio::time::Instant;
 
 use super::Protector;
 use super::session::Session;
+use super::statement_expiry::{self, StatementAge};
 
 /// The least time between two checks for expired copies. Each ages the copies by exactly this much.
 const EXPIRY_INTERVAL_MS: u64 = 600_000;
@@ -53,6 +56,9 @@ impl CopyUpkeep {
             let mut session = session?;
             let applied = protector.site.link.applied();
             let are_needed = applied.is_none_or(|it| it.is_plan_active) || protector.is_failing();
+            if let Err(why) = expire_statements(&mut session, are_needed).await {
+                tracing::warn!(%why, "cannot delete the expired undelivered statements");
+            }
             procedure::expire_copies(&mut session, EXPIRY_INTERVAL_MS, are_needed).await
         };
         if let Err(why) = expire.await {
@@ -60,6 +66,20 @@ impl CopyUpkeep {
         }
         *self.aged_at.locked() = Some(Instant::now());
     }
+}
+
+/// Ages the undelivered statements. Unless they `are_needed` by an open plan or an unhealthy node, also
+/// deletes them once they have expired.
+async fn expire_statements(session: &mut Session<'_>, are_needed: bool) -> Result<(), DataError> {
+    let control = session.site.control();
+    let paths = run_blocking(move || control.undelivered()).await?;
+    let age = StatementAge::next(session.state.statement_age, &paths, EXPIRY_INTERVAL_MS)
+        .filter(|_| !session.protector.has_lost_writes());
+    if !are_needed && age.is_some_and(StatementAge::has_expired) {
+        run_blocking(move || statement_expiry::delete(&paths)).await?;
+    }
+    session.state.statement_age = age;
+    session.state.persist().await
 }
 
 /// Moves the store of copies out of the data directory, if it is there and another place can hold it.

@@ -43,6 +43,7 @@ mod site;
 pub(crate) mod standby;
 pub(crate) mod state;
 mod state_file;
+mod statement_expiry;
 mod trial_jobs;
 
 use std::sync::Arc;
@@ -104,6 +105,8 @@ pub struct Protector {
     graph_count: GraphCount,
     /// The last result of `Host::is_failing`. True until the driver has run.
     is_failing: AtomicBool,
+    /// The ledger has an unacknowledged loss of replicated writes. True until the driver has run.
+    has_lost_writes: AtomicBool,
 }
 
 impl Protector {
@@ -121,6 +124,7 @@ impl Protector {
             copy_upkeep: CopyUpkeep::default(),
             graph_count: GraphCount::default(),
             is_failing: AtomicBool::new(true),
+            has_lost_writes: AtomicBool::new(true),
             site,
             state_file,
             standby,
@@ -129,6 +133,17 @@ impl Protector {
 
     pub(crate) fn note_failing(&self, is_failing: bool) {
         self.is_failing.store(is_failing, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_losses(&self, ledger: &Ledger) {
+        let mut losses = ledger.unacknowledged_losses();
+        let has_lost = losses.any(|it| it.model == REPLICATED_WRITES);
+        self.has_lost_writes.store(has_lost, Ordering::Relaxed);
+    }
+
+    /// Whether a loss of replicated writes is unacknowledged, or has yet to reach the ledger.
+    fn has_lost_writes(&self) -> bool {
+        !self.standby.pending_losses().is_empty() || self.has_lost_writes.load(Ordering::Relaxed)
     }
 
     fn is_failing(&self) -> bool {
@@ -376,7 +391,7 @@ impl Protector {
         Ok(())
     }
 
-    /// Called every second. Deletes the copies that have expired.
+    /// Called every second. Deletes the copies and the undelivered statements that have expired.
     pub(crate) async fn maintain(&self) {
         self.copy_upkeep.run_pass(self).await;
     }

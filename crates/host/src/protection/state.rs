@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::launcher::Helper;
 use super::rehearsal::Forecasts;
 use super::settings::Staged;
+use super::statement_expiry::StatementAge;
 use crate::helper::sandbox::Confinement;
 
 pub(crate) const FILE: &str = "state.json";
@@ -39,6 +40,9 @@ pub(crate) struct State {
     pub(super) settings: Option<Staged>,
     #[serde(skip_serializing_if = "Forecasts::is_empty")]
     pub(super) forecasts: Forecasts,
+    /// Set while undelivered statements are ageing.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) statement_age: Option<StatementAge>,
 }
 
 /// How a node's writes are protected: the settings to start a listener with, and the baseline for

@@ -27,7 +27,7 @@ use std::time::{Duration, SystemTime};
 
 use aegis_updates_host_database::is_missing;
 use aegis_updates_host_os::files::{Error, io_context};
-use aegis_updates_host_os::{ProcessIdentity, files, json_file, since_boot_ms};
+use aegis_updates_host_os::{ProcessIdentity, files, json_file, since_boot_ms, unix_ms};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::fence::Fence;
 use aegis_updates_node::data::fence::{Order, Terms};
@@ -62,6 +62,8 @@ impl Flag {
     pub(crate) const PAUSED: Self = Self("paused");
 }
 
+const ABANDONED_PREFIX: &str = "undelivered-";
+
 /// Returns the file that exists while this host may refuse its database's clients. `directory` is
 /// that of the data checks.
 pub fn fence_marker(directory: &Path) -> PathBuf {
@@ -82,6 +84,34 @@ impl Control {
     /// Returns the directory that keeps rejected and in-doubt statements for an operator.
     pub(crate) fn skipped_directory(&self) -> PathBuf {
         self.directory.join("skipped")
+    }
+
+    /// Returns a new name for the queue's directory, under which no listener replays it.
+    pub(super) fn abandoned_directory(&self) -> PathBuf {
+        let name = format!("{ABANDONED_PREFIX}{}", unix_ms());
+        self.directory.join(name)
+    }
+
+    /// Lists the skipped statements and the abandoned queues, sorted. Blocking.
+    pub(crate) fn undelivered(&self) -> Result<Vec<PathBuf>, Error> {
+        let list = |directory: &Path, is_listed: fn(&str) -> bool| {
+            let mut paths = match files::entries(directory) {
+                Err(error) if error.is_not_found() => Vec::new(),
+                entries => entries?,
+            };
+            paths.retain(|it| is_listed(&it.file_name().unwrap_or_default().to_string_lossy()));
+            Ok::<_, Error>(paths)
+        };
+        let mut paths = list(&self.skipped_directory(), |name| {
+            let stem = name.strip_suffix(".json").unwrap_or_default();
+            stem.ends_with("-rejected") || stem.ends_with("-in-doubt")
+        })?;
+        paths.extend(list(&self.directory, |name| {
+            let time = name.strip_prefix(ABANDONED_PREFIX);
+            time.is_some_and(|it| it.parse::<u64>().is_ok())
+        })?);
+        paths.sort();
+        Ok(paths)
     }
 
     /// Removes the `release` file, so that the listener stores writes and does not replay them.

@@ -136,8 +136,7 @@ impl Queue {
         self.report.interrupted = true;
         self.control.save_report(&self.report)?;
         let directory = self.control.queue_directory();
-        let undelivered = directory.with_file_name(format!("undelivered-{}", unix_ms()));
-        files::rename_durably(&directory, &undelivered)?;
+        files::rename_durably(&directory, &self.control.abandoned_directory())?;
         self.control.set(Flag::ACTIVE, false)
     }
 

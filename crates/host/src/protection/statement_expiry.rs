@@ -1,0 +1,90 @@
+//! Deletes the replicated statements that the listener could not deliver.
+//!
+//! They are the only copy of a loss, so they begin to age only when no loss of replicated writes is
+//! unacknowledged. As with the copies, the daemon adds up the age and compares no date. All statements
+//! share one age, which starts again whenever one is added or removed.
+
+use std::fs;
+use std::path::PathBuf;
+
+use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::COPY_KEPT_MS;
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct StatementAge {
+    /// Identifies the files that have this age.
+    listing: Digest,
+    age_ms: u64,
+}
+
+impl StatementAge {
+    /// Returns the age of `paths`, `elapsed_ms` after the check that found `previous`.
+    pub(super) fn next(previous: Option<Self>, paths: &[PathBuf], elapsed_ms: u64) -> Option<Self> {
+        let names = Vec::from_iter(paths.iter().map(|it| it.as_os_str().as_encoded_bytes()));
+        let listing = Digest::of(&names.concat());
+        let same = previous.filter(|it| it.listing == listing);
+        let age_ms = same.map_or(0, |it| {
+            it.age_ms.saturating_add(elapsed_ms).min(COPY_KEPT_MS)
+        });
+        (!paths.is_empty()).then_some(Self { listing, age_ms })
+    }
+
+    pub(super) const fn has_expired(self) -> bool {
+        self.age_ms >= COPY_KEPT_MS
+    }
+}
+
+/// Blocking.
+pub(super) fn delete(paths: &[PathBuf]) -> Result<(), Error> {
+    for path in paths {
+        let removed = match path.is_dir() {
+            true => fs::remove_dir_all(path),
+            false => fs::remove_file(path),
+        };
+        removed.map_err(io_context("remove", path))?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::helper::listener::Control;
+
+    #[test]
+    fn statements_expire_seven_days_after_the_newest() {
+        let paths = ["a", "b"].map(PathBuf::from);
+        let first = StatementAge::next(None, &paths[..1], COPY_KEPT_MS);
+        let almost = StatementAge::next(first, &paths[..1], COPY_KEPT_MS - 1);
+        let expired = StatementAge::next(almost, &paths[..1], 1);
+        let with_newer = StatementAge::next(expired, &paths, 1);
+        let results = [first, almost, expired, with_newer].map(|it| it.unwrap().has_expired());
+        assert_eq!(results, [false, false, true, false]);
+        assert_eq!(StatementAge::next(expired, &[], 1), None);
+    }
+
+    #[test]
+    fn only_undelivered_statements_are_deleted() {
+        let root = tempfile::tempdir().unwrap();
+        let control = Control::new(root.path());
+        assert!(control.undelivered().unwrap().is_empty());
+        let files = [
+            ("skipped/5-000000000001-rejected.json", false),
+            ("undelivered-5/000000000002.json", false),
+            ("queue/000000000003.json", true),
+            ("skipped/notes.txt", true),
+            ("undelivered-saved/000000000002.json", true),
+        ];
+        let path = |name: &str| root.path().join("writes").join(name);
+        for (name, _) in files {
+            fs::create_dir_all(path(name).parent().unwrap()).unwrap();
+            fs::write(path(name), "{}").unwrap();
+        }
+        delete(&control.undelivered().unwrap()).unwrap();
+        for (name, is_kept) in files {
+            assert_eq!(path(name).exists(), is_kept, "{name}");
+        }
+    }
+}
