@@ -53,6 +53,11 @@ pub enum Error {
         "{url} needs a login, which is not sent to another host over plain HTTP; use https:// or a `command` in [database.http]"
     )]
     LoginWithheld { url: String },
+    #[error(
+        "{origin} was not run, because it would send the password to another host unencrypted; enable TLS in \
+         the database and in the commands in [database.http]"
+    )]
+    PasswordWithheld { origin: String },
     #[error("the database credentials file {} {why}", .path.display())]
     Credentials { path: PathBuf, why: String },
     #[error("the setting `{setting}` {why}")]

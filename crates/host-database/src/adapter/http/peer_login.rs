@@ -1,4 +1,6 @@
-//! Keeps the database's login out of plain HTTP requests to other hosts.
+//! Keeps the database's login out of unencrypted requests to other hosts.
+
+use std::path::Path;
 
 use aegis_updates_model::base::address::is_unencrypted_remote;
 use tokio::time::Instant;
@@ -7,13 +9,33 @@ use url::Url;
 use super::access::Call;
 use super::output::Output;
 use super::transport::time_until;
-use super::{Endpoint, Http};
+use super::{Endpoint, Environment, Http};
 use crate::adapter::Error;
 use crate::adapter::ca_file::Server;
 
 /// Whether a login would cross the network unencrypted. This host's database may have any address.
 pub(super) fn would_expose_login(call: Call<'_>) -> bool {
     call.server == Server::Peer && is_unencrypted_remote(&call.endpoint.url)
+}
+
+/// Whether `etcdctl` would send its password unencrypted to the member at `address`.
+///
+/// Valkey is exempt. Its replication sends the same password over the same network, and a host that
+/// cannot probe its peers keeps a crashed primary down.
+pub(super) fn would_expose_password(
+    command: &[String],
+    environment: &Environment,
+    address: &str,
+) -> bool {
+    let is_etcdctl = command
+        .first()
+        .is_some_and(|it| Path::new(it).ends_with("etcdctl"));
+    let is_password = |name: &str| matches!(name, "ETCDCTL_USER" | "ETCDCTL_PASSWORD");
+    let has_password = environment
+        .iter()
+        .any(|(name, value)| is_password(name) && !value.is_empty());
+    let uses_tls = command.iter().any(|word| word.contains("https://"));
+    is_etcdctl && has_password && !uses_tls && is_unencrypted_remote(&format!("http://{address}"))
 }
 
 impl Http {
@@ -70,6 +92,41 @@ mod tests {
                 is_health: false,
             };
             assert_eq!(would_expose_login(call), is_exposed, "{url}");
+        }
+    }
+
+    #[test]
+    fn only_etcdctl_without_tls_exposes_its_password() {
+        let (peer, own) = ("192.0.2.2:1", "127.0.0.2:1");
+        for (command, variable, address, is_exposed) in [
+            ("etcdctl --endpoints=http://x", "ETCDCTL_USER", peer, true),
+            ("etcdctl --endpoints=https://x", "ETCDCTL_USER", peer, false),
+            ("etcdctl --endpoints=http://x", "ETCDCTL_USER", own, false),
+            ("etcdctl --endpoints=http://x", "ETCDCTL_API", peer, false),
+            ("probe.sh", "ETCDCTL_USER", peer, false),
+        ] {
+            let words = Vec::from_iter(command.split(' ').map(str::to_owned));
+            let environment = vec![(variable.to_owned(), "horse".to_owned())];
+            let found = would_expose_password(&words, &environment, address);
+            assert_eq!(found, is_exposed, "{command} {variable} {address}");
+        }
+    }
+
+    #[tokio::test]
+    async fn command_that_would_expose_its_password_is_not_run() {
+        // The program does not exist, so nothing connects anywhere if the check fails.
+        let command = ["/no/such/etcdctl", "--endpoints=http://{host}"];
+        let settings = json!({ "health": { "command": command } });
+        let mut connection = Connection::default();
+        connection.commands.environment = vec![("ETCDCTL_USER".to_owned(), "horse".to_owned())];
+        let http = Http::new(serde_json::from_value(settings).unwrap(), connection).unwrap();
+        for (remote, is_withheld) in [(Some("192.0.2.2:1"), true), (None, false)] {
+            let error = http
+                .fetch(&http.settings.health, remote, TIMEOUT)
+                .await
+                .err();
+            let found = matches!(error, Some(Error::PasswordWithheld { .. }));
+            assert_eq!(found, is_withheld, "{error:?}");
         }
     }
 

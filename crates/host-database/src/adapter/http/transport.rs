@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use super::access::Call;
 use super::output::Output;
-use super::peer_login::would_expose_login;
-use super::{CommandRunner, Endpoint, Http};
+use super::peer_login::{would_expose_login, would_expose_password};
+use super::{CommandRunner, Endpoint, Environment, Http};
 use crate::adapter::aegis::Credentials;
 use crate::adapter::ca_file::Server;
 use crate::adapter::{Error, request};
@@ -56,12 +56,16 @@ impl Http {
                 return Err(Error::CommandNotRun { origin, why });
             }
             let command = endpoint.with_address("", address).command;
-            let (origin, arguments) = (&origin, &command[1..]);
-            let run = |environment| async move {
+            let (origin, command) = (&origin, command.as_slice());
+            let run = |environment: Environment| async move {
+                if remote.is_some() && would_expose_password(command, &environment, address) {
+                    let origin = origin.clone();
+                    return Err(Error::PasswordWithheld { origin });
+                }
                 let owner = self.connection.commands.owner.clone();
                 let runner = CommandRunner { owner, environment };
                 runner
-                    .run(origin.clone(), program, arguments, time_until(deadline))
+                    .run(origin.clone(), program, &command[1..], time_until(deadline))
                     .await
             };
             return Box::pin(self.access.environment.run(call, run)).await;

@@ -153,8 +153,8 @@ fn etcd_template(api: anyhow::Result<JsonApi>, uses_tls: bool) -> (String, Vec<S
     };
     let mut notes = vec![format!(
         "{reason}, so the probes run etcdctl. To give it a login, write ETCDCTL_USER=NAME:PASSWORD to a file with \
-         mode 600, and set database.http.environment_file to its path. The etcd user needs the `root` role. \
-         etcdctl 3.3 also needs ETCDCTL_API=3."
+         mode 600, and set database.http.environment_file to its path. The etcd user needs the `root` role, \
+         and a password needs TLS. etcdctl 3.3 also needs ETCDCTL_API=3."
     )];
     if uses_tls {
         notes.push(
