@@ -78,7 +78,8 @@ roll_back_after_restart_in_soak() {
     within 30 all_serve "$NEW"
     each_node write_records
     within 30 status_has 'outside'
-    timeout 300 aegis-updates --yes rollback
+    # The operator's restart was an outage without a listener, which is a possible loss.
+    exits_with 13 timeout 300 aegis-updates --yes rollback
     all_serve "$OLD"
     check_records
     within 30 cmp "$SHARED" /opt/aegis-updates/axonml/aegis-server

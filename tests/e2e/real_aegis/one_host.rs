@@ -187,7 +187,7 @@ async fn host_setups_web_page_shows_the_commands_for_a_refused_roll() {
     layout.run(
         "aegis-updates adopt --set-up --yes
         unit tunnel 'ExecStart=/usr/bin/socat TCP-LISTEN:8460,fork TCP:127.0.0.1:7460'
-        within 10 curl -fs localhost:8460/ready",
+        within 10 curl -fs localhost:8460/",
     );
     let token = layout.run("cat /etc/aegis-updates/admin.token");
     let browser = Browser::start().await;
