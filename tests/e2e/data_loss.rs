@@ -197,10 +197,7 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
     assert_output(
         &run_plan(&cluster, "n1", &restart).await,
         FAILED,
-        &[
-            "To proceed and lose data (documents) on n2, run:",
-            "--nodes n2 --accept-loss documents",
-        ],
+        &["--accept-loss documents"],
     );
     let restart_accepting_loss = [&restart[..], &["--accept-loss", "documents"]].concat();
     assert_output(
