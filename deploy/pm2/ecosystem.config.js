@@ -18,6 +18,8 @@ module.exports = {
       // Answers in flight, and handing leadership over.
       kill_timeout: 10000,
       restart_delay: 1000,
+      // Never stop retrying. By default PM2 gives up after 16 quick exits, which a full disk can cause.
+      max_restarts: 1000000000,
       // Its configuration must be changed by a person: starting again would meet the same.
       stop_exit_codes: [78],
     },

@@ -16,8 +16,6 @@ pub enum Scenario {
     Roll(u32),
     /// A leadership transfer, because a rolling update has reached the leader's node.
     Handoff,
-    /// A restart of an existing member's daemon.
-    Restart,
     /// `cluster init`, which dies when it reaches the fail point for the nth time.
     Init(u32),
     /// The first `serve` of a new cluster.
@@ -30,7 +28,7 @@ pub enum Scenario {
     Truncated,
 }
 
-use Scenario::{Behind, FirstServe, Handoff, Init, Join, Restart, Roll, Truncated};
+use Scenario::{Behind, FirstServe, Handoff, Init, Join, Roll, Truncated};
 
 pub const LABELS: [(&str, Scenario); 76] = [
     ("vote.before", Handoff),
@@ -75,8 +73,8 @@ pub const LABELS: [(&str, Scenario); 76] = [
     ("joining.before", Join),
     ("joining.after", Join),
     ("joining.forget", Join),
-    ("marker.before", Restart),
-    ("marker.linked", Restart),
+    ("marker.before", FirstServe),
+    ("marker.linked", FirstServe),
     ("files.written", Roll(2)),
     ("files.synced", Roll(3)),
     ("files.renamed", Roll(4)),

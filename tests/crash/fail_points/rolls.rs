@@ -31,12 +31,8 @@ const TRIES_MAX: usize = 3;
 #[ignore = "a slow sweep: cargo xtask test --real"]
 async fn roll_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-roll");
-    let cases = selected_labels(|scenario| {
-        matches!(
-            scenario,
-            Scenario::Roll(_) | Scenario::Handoff | Scenario::Restart
-        )
-    });
+    let cases =
+        selected_labels(|scenario| matches!(scenario, Scenario::Roll(_) | Scenario::Handoff));
     for batch in cases.chunks(CASES_PER_CLUSTER) {
         sweep(batch, &mut tally).await;
     }
@@ -97,10 +93,6 @@ async fn run_case(
         _ => 1,
     };
     control::arm(&directory, label, hit_count);
-    if scenario == Scenario::Restart {
-        cluster.kill_daemon(&crashing_node).await;
-        cluster.start_daemon(&crashing_node).unwrap();
-    }
     let plan = helpers::start_plan(cluster, &release, &url, &updated_node).await;
     control::wait_for_crash(
         cluster.host_mut(&crashing_node).unwrap(),

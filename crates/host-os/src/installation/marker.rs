@@ -47,7 +47,12 @@ pub enum Error {
 }
 
 /// Marks the install path as owned by `cluster`. Safe against a concurrent claim. Blocking.
+///
+/// If a marker exists, nothing is written, so that a daemon can start on a full disk.
 pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
+    if is_owned_by(install_path, cluster)? {
+        return Ok(Claim::AlreadyOurs);
+    }
     let marker = path(install_path);
     let contents = Marker {
         cluster: cluster.to_owned(),
@@ -68,16 +73,26 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
             files::sync_parent(&marker).map_err(Error::Io)?;
             Ok(Claim::New)
         }
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => match owner(install_path)? {
-            Some(owner) if owner == cluster => Ok(Claim::AlreadyOurs),
-            Some(owner) => Err(Error::Foreign {
-                marker,
-                owner,
-                asked: cluster.to_owned(),
-            }),
-            None => Err(Error::Damaged { marker }),
-        },
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+            if is_owned_by(install_path, cluster)? {
+                Ok(Claim::AlreadyOurs)
+            } else {
+                Err(Error::Damaged { marker })
+            }
+        }
         Err(error) => Err(Error::Io(io_context("create", &marker)(error))),
+    }
+}
+
+/// Returns `false` if the install path is unclaimed, and an error if another cluster owns it.
+pub fn is_owned_by(install_path: &Path, cluster: &str) -> Result<bool, Error> {
+    match owner(install_path)? {
+        Some(owner) if owner != cluster => Err(Error::Foreign {
+            marker: path(install_path),
+            owner,
+            asked: cluster.to_owned(),
+        }),
+        owner => Ok(owner.is_some()),
     }
 }
 
@@ -137,6 +152,19 @@ mod tests {
                 .unwrap_or_else(|| panic!("{contents}: {message}"))
         };
         assert!(position("node.data_dir") < position("rm "));
+    }
+
+    /// A directory blocks the temporary path, so a write fails as it would on a full disk.
+    #[test]
+    fn repeated_claim_writes_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let install_path = directory.path().join("database");
+        claim(&install_path, "c1").unwrap();
+        let suffix = format!(".{}", std::process::id());
+        fs::create_dir(files::sibling_path(&path(&install_path), "", &suffix)).unwrap();
+        assert_eq!(claim(&install_path, "c1").unwrap(), Claim::AlreadyOurs);
+        let refused = claim(&install_path, "c2");
+        assert!(matches!(refused, Err(Error::Foreign { .. })));
     }
 
     #[test]

@@ -76,8 +76,11 @@ pub fn errno_context(
 pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
     let temporary = sibling_path(path, ".", ".writing");
     let mut file = create_exclusive(&temporary, mode).map_err(io_context("create", &temporary))?;
-    file.write_all(bytes)
-        .map_err(io_context("write", &temporary))?;
+    if let Err(error) = file.write_all(bytes) {
+        // On a full disk, retries under different names would otherwise leave one file each.
+        let _ = guarded::entry(&temporary).and_then(fs::remove_file);
+        return Err(io_context("write", &temporary)(error));
+    }
     fail_point("files.written");
     file.sync_all().map_err(io_context("sync", &temporary))?;
     fail_point("files.synced");

@@ -13,8 +13,8 @@ use aegis_updates_raft::store::OpenError;
 
 use super::{bootstrap, host, identity};
 
-/// The stored data is unusable, so an immediate restart would fail the same way. `EX_SOFTWARE` in
-/// `sysexits.h`.
+/// The disk is full or failing, or the stored data is unusable. The service manager keeps restarting
+/// the daemon, which therefore returns once there is space. `EX_SOFTWARE` in `sysexits.h`.
 pub const EXIT_STORAGE: u8 = 70;
 /// An operator must fix the configuration, or something on this host that it refers to. `EX_CONFIG`
 /// in `sysexits.h`.
@@ -78,6 +78,11 @@ impl Error {
             }
             Self::Format(crate::migration::Error::InUse(_)) => EXIT_FAILED,
             Self::Marker(marker::Error::Io(error)) if json_file::is_too_new(error) => EXIT_STORAGE,
+            Self::Marker(marker::Error::Io(error)) | Self::Host(host::Error::Io(error))
+                if error.is_disk_full() =>
+            {
+                EXIT_STORAGE
+            }
             Self::NoCluster
             | Self::Identity(identity::Error::Foreign { .. })
             | Self::NoCredentials
@@ -149,3 +154,23 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    #[test]
+    fn full_disk_is_not_a_configuration_error() {
+        for (kind, code) in [
+            (io::ErrorKind::StorageFull, EXIT_STORAGE),
+            (io::ErrorKind::QuotaExceeded, EXIT_STORAGE),
+            (io::ErrorKind::NotFound, EXIT_CONFIGURATION),
+        ] {
+            let cause = || files::io_context("write", Path::new("file"))(kind.into());
+            assert_eq!(Error::Marker(marker::Error::Io(cause())).exit_code(), code);
+            assert_eq!(Error::Host(host::Error::Io(cause())).exit_code(), code);
+        }
+    }
+}

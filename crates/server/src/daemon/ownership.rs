@@ -21,14 +21,7 @@ pub(crate) fn claim(config: &Config, cluster: &str) -> Result<bool, marker::Erro
     let install = config.database.install();
     let database = proc::find_database(&install, host::port(config).unwrap_or_default());
     if database.is_some_and(is_watched_by_pm2) {
-        return match marker::owner(install.swap_path())? {
-            Some(owner) if owner != cluster => Err(marker::Error::Foreign {
-                marker: marker::path(install.swap_path()),
-                owner,
-                asked: cluster.to_owned(),
-            }),
-            owner => Ok(owner.is_some()),
-        };
+        return marker::is_owned_by(install.swap_path(), cluster);
     }
     match marker::claim(install.swap_path(), cluster) {
         // Start anyway, so that the database does not stay down. A plan preview reports the
