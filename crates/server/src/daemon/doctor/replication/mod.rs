@@ -124,7 +124,9 @@ async fn resolve(text: &str) -> Address {
 fn describe_rows(findings: &[RowFinding]) -> Option<String> {
     let advice = match findings.first()?.is_gap() {
         true => {
-            "To copy tables and rows, see \"Close a gap in replicated rows\" in docs/runbooks/missing-data.md"
+            "The tables may rightly differ, because Aegis does not replicate parameterized or prepared \
+             statements, transactions or query-builder writes. If your applications use any of these, keep \
+             each node's rows. Otherwise, see \"Close a gap in replicated rows\" in docs/runbooks/missing-data.md"
         }
         false => {
             "Run `aegis-updates doctor` again when every node is serving and SQL writes have paused"
@@ -135,4 +137,26 @@ fn describe_rows(findings: &[RowFinding]) -> Option<String> {
         parts.push(format!("and {} more", findings.len() - FINDINGS_MAX));
     }
     Some(format!("{}. {advice}", parts.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_node::data::row_gaps::{Comparison, RowGaps, Tables};
+
+    use super::*;
+
+    #[test]
+    fn different_rows_are_not_presented_as_a_certain_gap() {
+        let describe = |here: u64, there: u64| {
+            let tables = |rows: u64| Tables::from([("people".to_owned(), Ok(rows))]);
+            let peers = [("n2".to_owned(), Ok(tables(there)))];
+            let comparison = Comparison::between(&Ok(tables(here)), peers, &RowGaps::default());
+            describe_rows(&comparison.findings())
+        };
+        assert_eq!(describe(3, 3), None);
+        let text = describe(3, 2).unwrap();
+        let (caveat, _) = text.split_once("Close a gap").unwrap();
+        assert!(caveat.contains("parameterized"), "{text}");
+        assert!(caveat.contains("keep each node's rows"), "{text}");
+    }
 }
