@@ -270,6 +270,26 @@ fn i2_catches_two_nodes_taken_down() {
 }
 
 #[test]
+fn i2_takes_the_limit_of_a_repair_from_the_request() {
+    for is_requested in [false, true] {
+        let mut oracle = world().oracle;
+        let id = oracle.state.active_plan().unwrap().id;
+        let strategy = &mut oracle.state.plans.get_mut(&id).unwrap().strategy;
+        strategy.max_unavailable = 2;
+        strategy.min_available = Some(0);
+        strategy.allow_downtime = true;
+        if is_requested {
+            oracle.history.strategies.insert(id, strategy.clone());
+        }
+        let mut truth = GroundTruth::default();
+        truth.peak_down.extend([MemberId(1), MemberId(2)]);
+        oracle.check_disruption_budget(&mut truth, 1);
+        let violated = oracle.violation().map(|it| it.invariant);
+        assert_eq!(violated, (!is_requested).then_some("I2"));
+    }
+}
+
+#[test]
 fn i3_catches_unhealthy_peer_and_too_few_voters() {
     let world = world();
     // One other healthy node now satisfies I1, so that I3 is the first invariant to fail.

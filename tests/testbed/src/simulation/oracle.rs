@@ -357,10 +357,13 @@ impl Oracle {
     }
 
     /// Checks I2: plans never had more than `configured` serving nodes down at once. An operator's
-    /// repair has its own limit, and so has its rollback.
+    /// repair has its own limit, and so has its rollback. That limit comes from the operator's command,
+    /// so that the product cannot raise it.
     pub fn check_disruption_budget(&mut self, truth: &mut GroundTruth, configured: u32) {
         let down = std::mem::take(&mut truth.peak_down);
-        let strategies = self.state.active_plans().map(|plan| &plan.strategy);
+        let requested = |plan: &Plan| plan.rolls_back.unwrap_or(plan.id);
+        let plans = self.state.active_plans().map(requested);
+        let strategies = plans.filter_map(|id| self.history.strategies.get(&id));
         let repairs = strategies.filter(|it| it.is_repair(self.state.nodes.len()));
         let limits = repairs.map(|it| it.max_unavailable);
         let allowed = limits.fold(configured, u32::max);

@@ -17,6 +17,7 @@ use aegis_updates_model::fleet::intent::PermitKind;
 use aegis_updates_model::plans::gates::Gate;
 use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::spec::DrainExpiry;
+use aegis_updates_model::plans::strategy::Strategy;
 use aegis_updates_model::scopes::Scope;
 
 use super::canary_nodes;
@@ -54,6 +55,8 @@ pub struct CommandHistory {
     pub scopes: BTreeMap<ScopeName, Scope>,
     /// The author of each plan: the token that created it or last changed its release file.
     pub authors: BTreeMap<PlanId, String>,
+    /// The strategy that the operator requested for each plan.
+    pub strategies: BTreeMap<PlanId, Strategy>,
     /// The digest of the release that each update installs.
     pub release_digests: BTreeMap<PlanId, Digest>,
     /// Node labels. They are keyed by member, because a new node can reuse the name of a removed
@@ -181,6 +184,7 @@ impl CommandHistory {
         match (step.command, reply) {
             (Command::CreatePlan(spec), Reply::Plan { id, .. }) => {
                 self.authors.insert(*id, actor_id.to_owned());
+                self.strategies.insert(*id, spec.strategy.clone());
                 let release = spec.release.as_ref();
                 self.release_digests
                     .extend(release.map(|release| (*id, release.sha256)));
