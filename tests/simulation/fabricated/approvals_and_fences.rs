@@ -9,6 +9,7 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::snapshots;
 use aegis_updates_cluster::snapshots::StateSnapshot;
 use aegis_updates_cluster::state_machine::commands::{
@@ -26,7 +27,7 @@ use aegis_updates_testbed::simulation::invariants::command_history::{
 use aegis_updates_testbed::simulation::invariants::{approvals, monotonicity, write_fence};
 use aegis_updates_testbed::simulation::world::keys;
 
-use super::{name, run_check, world};
+use super::{name, record, run_check, world};
 
 /// Returns a history with five approvers. Olga is the plan's author and issued Fred's token. Ann,
 /// Bob and Eve are independent of her.
@@ -146,16 +147,38 @@ fn i17_catches_older_metadata_and_lost_revocation() {
         window: None,
         cohorts: BTreeSet::new(),
     });
-    assert_eq!(monotonicity::check_no_regression(&before, &before), Ok(()));
+    assert_eq!(
+        monotonicity::check_no_regression(&before, &before, false),
+        Ok(())
+    );
     // The metadata version decreases.
     let mut after = before.clone();
     let repository = after.repositories.get_mut(&()).unwrap();
     repository.metadata.versions.targets = 1;
-    assert!(monotonicity::check_no_regression(&before, &after).is_err());
+    assert!(monotonicity::check_no_regression(&before, &after, true).is_err());
+    // The time of the revocation changes, which only a correction of the clock may cause.
+    let mut after = before.clone();
+    after.quarantine.get_mut(&sha256).unwrap().since_wall_ms = 1;
+    let command: Command = PausePlan { plan: PlanId(1) }.into();
+    let correction = record(Fact::ClockCorrected {
+        from_wall_ms: 0,
+        to_wall_ms: 1,
+    });
+    assert!(run_check(monotonicity::check, &command, &before, &after, &[]).is_err());
+    assert_eq!(
+        run_check(
+            monotonicity::check,
+            &command,
+            &before,
+            &after,
+            &[correction]
+        ),
+        Ok(())
+    );
     // The revoked release leaves quarantine.
     let mut after = before.clone();
     after.quarantine.remove(&sha256);
-    assert!(monotonicity::check_no_regression(&before, &after).is_err());
+    assert!(monotonicity::check_no_regression(&before, &after, true).is_err());
 }
 
 #[test]

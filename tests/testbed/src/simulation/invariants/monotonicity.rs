@@ -3,11 +3,14 @@
 //! - The versions of the release repository's metadata never decrease.
 //! - A key's minimum cache epoch (`floors` in the state), below which cached values are invalid,
 //!   never decreases.
-//! - The revocation of a release is never removed or changed.
+//! - The revocation of a release is never removed or changed. Its time moves only in an entry that
+//!   corrects the clock.
 //!
 //! The only exception is `TrustRepository`, with which an administrator starts over with a
 //! repository. The `permits` module checks that no host is allowed to install a revoked release.
 
+use aegis_updates_cluster::journal::fact::Fact;
+use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::commands::Command;
 use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::releases::quarantine::Quarantine;
@@ -17,11 +20,22 @@ use crate::simulation::oracle::Step;
 pub fn check(step: &Step<'_>) -> Result<(), String> {
     match (step.command, step.before) {
         (Command::TrustRepository(_), _) | (_, None) => Ok(()),
-        (_, Some(before)) => check_no_regression(before, step.after),
+        (_, Some(before)) => check_no_regression(before, step.after, corrects_clock(step.facts)),
     }
 }
 
-pub fn check_no_regression(before: &State, after: &State) -> Result<(), String> {
+/// Returns whether the entry that wrote `facts` corrected the clock.
+pub fn corrects_clock(facts: &[Record]) -> bool {
+    facts
+        .iter()
+        .any(|it| matches!(it.fact, Fact::ClockCorrected { .. }))
+}
+
+pub fn check_no_regression(
+    before: &State,
+    after: &State,
+    is_clock_corrected: bool,
+) -> Result<(), String> {
     let versions = |state: &State| {
         // The table holds at most one repository, under the key `()`.
         let repository = state.repositories.get(&());
@@ -46,14 +60,13 @@ pub fn check_no_regression(before: &State, after: &State) -> Result<(), String> 
         .quarantine
         .values()
         .filter(|revocation| revocation.is_revoked());
-    // A correction of the clock moves the time of a revocation.
     let is_kept = |revocation: &Quarantine| {
         after.quarantine.get(&revocation.sha256).is_some_and(|it| {
             let moved = Quarantine {
                 since_wall_ms: it.since_wall_ms,
                 ..revocation.clone()
             };
-            *it == moved
+            it == revocation || (is_clock_corrected && *it == moved)
         })
     };
     match revoked.find(|revocation| !is_kept(revocation)) {
