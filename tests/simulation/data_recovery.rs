@@ -243,14 +243,13 @@ fn advice_allows_a_downgrade_of_nodes_that_are_down() {
     );
 }
 
-/// In these seeds, a copy has a file that the live process does not read either, and the second
-/// sample of a count fails.
 #[test]
 fn rare_restores_and_counts_pass() {
-    for seed in [5_681, 5_878] {
-        let oracle = simulate(seed, false).oracle;
-        assert!(!oracle.has_violation(), "{seed}: {:?}", oracle.violation());
-    }
+    let data: crate::Simulate = simulate;
+    crate::assert_rare_seeds(&[
+        (data, 5_681, "a requested copy has an unreadable file"),
+        (data, 5_878, "the second sample of a count fails"),
+    ]);
 }
 
 /// In this seed, a plan is rolled back after it has drained a node that lacks data, and before the restart.

@@ -228,6 +228,9 @@ fn reach_moment(world: &mut World, case: &mut Case) -> Result<(), Violation> {
                 if !world.members[other].host.data.memory[VAULT].is_empty() {
                     break;
                 }
+                world
+                    .coverage
+                    .record_situation("a client empties the vault before its crash");
             }
             crash(world, other);
             wait_until(world, "the loss", is_paused)?;
@@ -283,14 +286,14 @@ fn fail(world: &mut World, case: &mut Case, random: &mut Random) -> Result<(), V
     Ok(())
 }
 
-/// In these seeds, the rollback itself restores a torn file, a client empties the vault before its crash,
-/// and a rollback is refused once for each model.
 #[test]
 fn rare_cases_pass() {
-    for seed in [1_831, 1_250, 2_668] {
-        let oracle = simulate(seed, false).oracle;
-        assert!(!oracle.has_violation(), "{seed}: {:?}", oracle.violation());
-    }
+    let late: crate::Simulate = simulate;
+    crate::assert_rare_seeds(&[
+        (late, 1_831, "a rollback restores a torn file"),
+        (late, 1_250, "a client empties the vault before its crash"),
+        (late, 2_668, "the printed rollback is refused twice"),
+    ]);
 }
 
 impl Case {

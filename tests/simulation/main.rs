@@ -80,6 +80,8 @@ fn run(simulate: Simulate, seed: u64, keep_trace: bool) -> SeedResult {
     // Two builds that behave the same print the same hashes.
     if std::env::var_os("HASHES").is_some() {
         println!("seed {seed}: trace {}", world.trace.digest());
+        let situations = world.coverage.situation_seeds.keys();
+        println!("situations of {seed}: {situations:?}");
     }
     let failure = world.oracle.violation().map(|violation| {
         let mut text = world.trace.tail().join("\n");
@@ -129,28 +131,54 @@ fn recovery_with_data() {
     run_seeds(data_recovery::simulate, " --data");
 }
 
-/// These seeds lie beyond the usual range. They convert a model that an earlier attempt lacked,
-/// withdraw a rollback, recover from a crash with an older binary installed, take writes after a reported
-/// loss, restore a file that is not a log, and roll back a repair of two nodes.
-#[test]
-fn rare_recoveries_lose_no_data() {
-    for seed in [5054, 5597, 7094, 8768, 9492, 9720, 9856] {
-        assert_eq!(run(data_recovery::simulate, seed, false).failure, None);
+/// Asserts that each seed passes, and still reaches the situation for which it was kept. A change of
+/// the model or the product can lead a seed elsewhere, and it would then test nothing.
+fn assert_rare_seeds(cases: &[(Simulate, u64, &str)]) {
+    let mut missed = Vec::new();
+    for &(simulate, seed, situation) in cases {
+        let result = run(simulate, seed, false);
+        assert_eq!(result.failure, None);
+        if !result.coverage.situation_seeds.contains_key(situation) {
+            missed.push((seed, situation));
+        }
     }
+    assert!(
+        missed.is_empty(),
+        "replace these seeds, which no longer reach their situations: {missed:#?}. With HASHES=1, a run \
+         of seeds prints the situations of each"
+    );
 }
 
-/// In these seeds, a forward jump after a setback extends a hold, a setback moves the time of a
-/// revocation, and an update is rolled back while a node that has rejoined is in another plan.
+#[test]
+fn rare_recoveries_lose_no_data() {
+    let data: Simulate = data_recovery::simulate;
+    assert_rare_seeds(&[
+        (data, 5054, "a rollback would convert an incomplete model"),
+        (data, 5597, "a rollback is withdrawn"),
+        (data, 7094, "a node is down with an older binary installed"),
+        (data, 8768, "clients write after a reported loss"),
+        (data, 9492, "a log with records is restored"),
+        (data, 9720, "another file than a log is restored"),
+        (data, 9856, "a repair of several nodes is rolled back"),
+    ]);
+}
+
 #[test]
 fn rare_corrections_and_rejoins_pass() {
-    let cases: [(Simulate, u64); 3] = [
-        (simulate, 1190),
-        (primary_recovery::simulate, 309),
-        (member_recovery::simulate, 524),
+    let cases: [(Simulate, u64, &str); 3] = [
+        (simulate, 1190, "a forward jump extends a hold"),
+        (
+            primary_recovery::simulate,
+            309,
+            "a correction moves the time of a revocation",
+        ),
+        (
+            member_recovery::simulate,
+            524,
+            "a rollback skips a node that is in another plan",
+        ),
     ];
-    for (simulate, seed) in cases {
-        assert_eq!(run(simulate, seed, false).failure, None);
-    }
+    assert_rare_seeds(&cases);
 }
 
 #[test]

@@ -67,7 +67,12 @@ fn check_rollback(world: &mut World, case: &Case) -> Result<(), Violation> {
     })?;
     let name = world.members[case.victim].name.clone();
     // Clients keep filling models, and each refusal adds those that it finds to the command.
-    for _ in 0..STORED_MODELS.len() + 2 {
+    for refusals in 0..STORED_MODELS.len() + 2 {
+        if refusals == 2 {
+            world
+                .coverage
+                .record_situation("the printed rollback is refused twice");
+        }
         let waits = status(world)?;
         let first = waits.first().filter(|it| it.code == "not_rolled_back");
         let first = first.filter(|it| it.detail.starts_with(name.as_str()));
@@ -130,6 +135,9 @@ fn check_torn_file(world: &mut World, case: &Case, model: &'static str) -> Resul
         |it: &World| has_torn_rows(it.members[case.victim].host.data.memory.get(model), case);
     // A rollback restores the model if the previous binary cannot read it.
     if is_restored(world) {
+        world
+            .coverage
+            .record_situation("a rollback restores a torn file");
         return Ok(());
     }
     wait_until(world, "the end of a rollback", |it| {

@@ -239,8 +239,10 @@ impl Oracle {
             facts: &facts,
             times: &self.times,
         };
+        let holds_before = self.history.holds.clone();
         let first_failure = invariants::check(&step, &mut self.history)
             .or_else(|| check_state_machine(&self.state, &result, self.left_out.len()));
+        coverage.record_exceptions(&step, &holds_before, &self.history.holds);
         self.times.appended_ms = entry.appended_ms;
         if matches!(command, Command::Tick(_)) {
             self.times.record_tick(now_ms - entry.appended_ms, now_ms);

@@ -1,14 +1,19 @@
 //! Counts the situations that a simulation seed reaches, and lists those that a long run must
 //! reach. An invariant check proves nothing unless the situation that it covers occurs.
 
+use std::collections::BTreeMap;
+
 use aegis_updates_cluster::journal::fact::Fact;
 use aegis_updates_cluster::journal::record::Record;
 use aegis_updates_cluster::state_machine::commands::Command;
 use aegis_updates_cluster::state_machine::refusal::Refusal;
-use aegis_updates_cluster::state_machine::state::Reply;
+use aegis_updates_cluster::state_machine::state::{Reply, State};
+use aegis_updates_model::plans::plan::Status;
 use aegis_updates_model::plans::progress;
 
 use super::coverage::Coverage;
+use super::invariants::monotonicity::corrects_clock;
+use super::oracle::Step;
 
 /// Situations that a long run must reach: accepted commands, rejection codes, safety checks (gates)
 /// that blocked a plan, and events on hosts. Each string must match the label passed to
@@ -73,6 +78,59 @@ impl Coverage {
                     self.record_situation("gate_slot with concurrent plans")
                 }
                 _ => {}
+            }
+        }
+    }
+
+    /// Called when plans have more nodes down than the run's own strategy allows.
+    pub fn record_wide_rollback(&mut self, state: &State) {
+        let mut plans = state.active_plans();
+        if plans.any(|it| it.is_rollback_plan() || it.status == Status::RollingBack) {
+            self.record_situation("a repair of several nodes is rolled back");
+        }
+    }
+
+    /// Records the entries for which an invariant check makes an exception. `holds_before` and
+    /// `holds_after` are the expiry times in the command history.
+    pub fn record_exceptions(
+        &mut self,
+        step: &Step<'_>,
+        holds_before: &BTreeMap<String, u64>,
+        holds_after: &BTreeMap<String, u64>,
+    ) {
+        let is_extended = holds_before.iter().any(|(owner, before_ms)| {
+            holds_after
+                .get(owner)
+                .is_some_and(|after_ms| after_ms > before_ms)
+        });
+        if is_extended
+            && !corrects_clock(step.facts)
+            && !matches!(step.command, Command::HoldRolls(_))
+        {
+            self.record_situation("a forward jump extends a hold");
+        }
+        let quarantined = step
+            .before
+            .into_iter()
+            .flat_map(|it| it.quarantine.values());
+        let is_moved = quarantined.filter(|it| it.is_revoked()).any(|old| {
+            let new = step.after.quarantine.get(&old.sha256);
+            new.is_some_and(|new| new.since_wall_ms != old.since_wall_ms)
+        });
+        if is_moved {
+            self.record_situation("a correction moves the time of a revocation");
+        }
+        for record in step.facts {
+            if let Fact::PlanStatus { plan, .. } = &record.fact
+                && let Some(plan) = step.after.plans.get(plan)
+                && plan.status == Status::RolledBack
+                && plan.nodes.iter().any(|(name, node)| {
+                    matches!(node.status, progress::Status::Skipped { .. })
+                        && node.permitted
+                        && step.after.active_plan_of(name).is_some()
+                })
+            {
+                self.record_situation("a rollback skips a node that is in another plan");
             }
         }
     }

@@ -47,6 +47,7 @@ impl ModelHost<'_> {
     }
 
     pub fn protect(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
+        self.record_task_situations(task);
         let data = &mut self.host.data;
         data.step = StepFacts::default();
         data.promises
@@ -55,6 +56,9 @@ impl ModelHost<'_> {
         data.promises.has_skipped_rehearsal |= task.policy.skip_rehearsal;
         let result = complete(procedure::protect(self, task));
         let data = &mut self.host.data;
+        if result.is_ok() {
+            data.protected_rollback = task.is_rollback.then_some(task.target);
+        }
         match &result {
             Ok(_) if data.has_copy(task, CopyKind::WholeDirectory) => {
                 data.promises.has_counted_unsavable = false
@@ -71,6 +75,7 @@ impl ModelHost<'_> {
     }
 
     pub fn verify(&mut self) -> Result<Vec<Finding>, Objection> {
+        self.record_withdrawn_rollback();
         let data = &mut self.host.data;
         data.step = StepFacts::default();
         let has_started = data.records.has_started();

@@ -77,6 +77,10 @@ pub struct Data {
     pub torn: BTreeSet<&'static str>,
     /// The models whose file was torn at any time in the run.
     pub ever_torn: BTreeSet<&'static str>,
+    /// The target of the newest protected task, if that is a rollback.
+    pub protected_rollback: Option<Digest>,
+    /// The situations that the world has not yet added to its coverage.
+    pub situations: BTreeSet<&'static str>,
     pub step: StepFacts,
     pub promises: Promises,
     pub settings: HostSettings,
@@ -324,7 +328,14 @@ impl DataHost for ModelHost<'_> {
             return Ok(first);
         }
         self.serve_client();
-        let mut second = self.count_once()?;
+        let second = self.count_once();
+        if second.is_err() {
+            self.host
+                .data
+                .situations
+                .insert("the second sample of a count fails");
+        }
+        let mut second = second?;
         self.host.data.step.is_counted = true;
         second.changing = first.differences(&second);
         Ok(second)
@@ -587,6 +598,9 @@ impl DataHost for ModelHost<'_> {
             }
             let data = &mut self.host.data;
             data.check_restore(name, &copy);
+            if models.is_some() {
+                data.record_partial_restore(name, &copy);
+            }
             data.files.remove(name);
             let file = copy.files.get(name);
             data.files.extend(file.map(|file| (name, file.clone())));

@@ -16,3 +16,4 @@ pub mod listener;
 pub mod other_files;
 pub mod quirks;
 pub mod rules;
+mod situations;

@@ -275,11 +275,16 @@ impl Data {
     pub fn check_serving(&mut self, binary: Digest, conduct: Conduct) {
         self.check_other_files(conduct);
         for model in STORED_MODELS {
-            let is_allowed = !self.lacks(model)
+            let is_exempt = !self.lacks(model)
                 || self.promises.accepted.contains(model)
-                || self.promises.exposed.contains(model)
+                || self.promises.exposed.contains(model);
+            let is_allowed = is_exempt
                 || self.promises.reported.contains(model)
                     && (self.is_recoverable(model) || self.is_completed_by_a_copy(model));
+            if is_allowed && !is_exempt && !self.is_recoverable(model) {
+                self.situations
+                    .insert("clients write after a reported loss");
+            }
             let what = "serves without acknowledged writes to";
             self.promises.require("R6", is_allowed, what, model);
         }

@@ -291,6 +291,9 @@ impl World {
                 self.step_clients();
                 self.step_data_clients();
                 let strategy = self.config.strategy.clone().normalized();
+                if self.truth.peak_down.len() > strategy.max_unavailable as usize {
+                    self.coverage.record_wide_rollback(&self.oracle.state);
+                }
                 self.oracle
                     .check_disruption_budget(&mut self.truth, strategy.max_unavailable);
                 let gap_ms = self.random.between(20, 60);

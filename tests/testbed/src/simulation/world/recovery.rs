@@ -40,6 +40,9 @@ impl World {
         for (rule, detail) in host.host.data.promises.violations.drain(..) {
             self.truth.record_check(rule, id, Err(detail));
         }
+        for situation in std::mem::take(&mut host.host.data.situations) {
+            self.coverage.record_situation(situation);
+        }
         if host.is_killed {
             self.record_data_fault(id, "daemon killed in a data check");
             let until_ms = self.now + self.actor_random.between(100, 5_000);
