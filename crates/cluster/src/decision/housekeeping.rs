@@ -121,6 +121,8 @@ fn fail_if_unhealthy(
     let unhealthy_duration = match host.fresh_sample() {
         None => None,
         Some(sample) if sample.generation < node.generation || sample.step.is_some() => None,
+        // The host pauses the plan instead (R31).
+        Some(sample) if sample.remarks.is_stopped_on_request => None,
         Some(sample) => host.unhealthy_for.filter(|_| !sample.is_health_unknown),
     };
     let unhealthy_duration = unhealthy_duration.filter(|duration| *duration > grace)?;
@@ -186,6 +188,10 @@ fn fail_if_overdue(
     // The host has just returned, and its reports may still be on their way. Recording its return
     // restarts the step's time.
     if progress.unreachable_since_run_ms.is_some() {
+        return None;
+    }
+    // The step waits for an operator to start the database (R31).
+    if sample.remarks.is_stopped_on_request && plan.is_advancing() {
         return None;
     }
     // The host's configured checks can keep a healthy node soaking for a long time. If the soak

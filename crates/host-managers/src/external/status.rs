@@ -150,6 +150,7 @@ impl ExternalManager {
             stopped_by_operator: status
                 .as_ref()
                 .is_some_and(|status| status.state == ServiceState::Stopped),
+            is_stop_requested: status.as_ref().is_some_and(|it| it.is_stop_requested),
             is_start_locked: false,
             started_on_request: self.backend.counts_restarts()
                 && status

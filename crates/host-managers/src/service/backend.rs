@@ -157,6 +157,8 @@ pub struct ServiceStatus {
     /// The PID of the database, or of a wrapper script that started it.
     pub pid: Option<u32>,
     pub state: ServiceState,
+    /// The service is `Stopped`, and an exit of the database alone cannot explain that.
+    pub(crate) is_stop_requested: bool,
     /// The program that the next start executes, if known.
     pub program: Option<PathBuf>,
     /// The program and the command line in `ExecStart=`, whatever is mounted there.
@@ -206,6 +208,7 @@ impl ServiceStatus {
             unit_command: None,
             request_mark: None,
             state,
+            is_stop_requested: false,
             auto_restart: true,
             restart_delay: Duration::ZERO,
             launch_inputs: LaunchInputs::default(),

@@ -277,6 +277,7 @@ impl Executor {
                 has_crashed: probe.process_error.is_none() && probe.manager.failure.is_some(),
                 crashes: ledger.crash_count(),
                 rolls_back_at_exit: ledger.rolls_back_at_exit(),
+                is_stopped_on_request: ledger.is_stopped_on_request(),
                 unhealthy_reason: probe.process_error.clone().or_else(|| {
                     let detail = probe.detail.as_ref()?;
                     let mut parts = vec![detail.clone()];
@@ -289,7 +290,8 @@ impl Executor {
                             .map(|it| it.text),
                     );
                     // During a step or a start lock, the daemon starts the database itself.
-                    if hold.is_none() && ledger.step().is_none() && !probe.manager.is_start_locked {
+                    let is_idle = ledger.step().is_none() || ledger.is_stopped_on_request();
+                    if hold.is_none() && is_idle && !probe.manager.is_start_locked {
                         parts.extend(self.process.start_advice());
                     }
                     Some(parts.join("; "))

@@ -213,6 +213,7 @@ impl ProcessManager for BuiltinManager {
             ManagerStatus {
                 name: "its own supervisor".to_owned(),
                 stopped_by_operator: false,
+                is_stop_requested: false,
                 started_on_request: false,
                 is_start_locked: false,
                 other_program: None,

@@ -97,6 +97,8 @@ pub struct Remarks {
     pub crashes: u32,
     /// Whether the host rolls the node back when its process next exits.
     pub rolls_back_at_exit: bool,
+    /// Whether an operator has stopped the database during a plan, and it is not back yet.
+    pub is_stopped_on_request: bool,
     /// The process manager that runs the database.
     pub manager: Option<String>,
     /// Configuration changes that take effect at the next planned restart.

@@ -30,9 +30,10 @@ impl Ledger {
 }
 
 /// Records that the expected process has gone. No process is expected after a planned stop or a
-/// reboot, so neither counts.
+/// reboot, so neither counts. Nor does the start that follows an operator's stop.
 pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
-    let Some(expected) = context.ledger.expected.process else {
+    let expected = context.ledger.expected.process;
+    let Some(expected) = expected.filter(|_| !context.ledger.is_stopped_on_request()) else {
         return;
     };
     count_crash(context, expected, probe);

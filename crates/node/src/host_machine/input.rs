@@ -177,6 +177,10 @@ pub struct ManagerStatus {
     /// An operator stopped the database through the manager, so the agent must not start it.
     #[serde(rename = "is_held")]
     pub stopped_by_operator: bool,
+    /// The manager shows that this stop was requested. Under some restart settings, a database that
+    /// has exited cleanly also has `stopped_by_operator` set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_stop_requested: bool,
     /// The manager is known to have started the process on request or at boot, and not after a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub started_on_request: bool,

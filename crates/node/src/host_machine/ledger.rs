@@ -28,6 +28,7 @@ use super::fence::LastAttempt;
 use super::input::{Failure, Process};
 use super::part::Part;
 use super::reports;
+use super::requested_stop::RequestedStop;
 
 /// The state that must survive a crash of the daemon or the host.
 ///
@@ -122,6 +123,9 @@ pub struct Ledger {
     /// A refused rollback that the process's next exit allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_at_exit: Option<RollbackAtExit>,
+    /// An operator's stop during a plan, until the database is back.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requested_stop: Option<RequestedStop>,
 }
 
 /// The host's progress on its newest generation.
@@ -283,6 +287,7 @@ impl Ledger {
             recovery: None,
             crashes: None,
             rollback_at_exit: None,
+            requested_stop: None,
         }
     }
 

@@ -50,6 +50,7 @@
 //! | `part` | The substeps of each phase, as the ledger stores them |
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
 //! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
+//! | `requested_stop` | An operator's stop of the database during a plan |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `exit_rollback` | The rollback that waits for the exit of a process whose memory holds data |
 //! | `data_checks`, `data_loss` | Protection of client data |
@@ -95,6 +96,7 @@ mod fallback;
 mod fence;
 mod health_gate;
 mod isolation;
+mod requested_stop;
 mod restore;
 
 mod data_checks;

@@ -18,7 +18,7 @@ use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, HealthProbe, Process};
 use super::ledger::{Phase, Work};
-use super::{data_checks, drain, exits, reports};
+use super::{data_checks, drain, exits, reports, requested_stop};
 
 /// Handles a probe result.
 pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
@@ -46,6 +46,7 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
     if let Some(detail) = external_change {
         reports::report(context, Report::Noticed(Notice::ExternalChange { detail }));
     }
+    requested_stop::track(context);
     exits::report_recovery(context);
 }
 
@@ -104,6 +105,7 @@ fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Opt
     {
         // An operator's restart is no crash, but it does interrupt a plan's verification.
         let is_by_operator = context.work().is_some_and(Work::is_drained)
+            || context.ledger.is_stopped_on_request()
             || probe.manager.started_on_request && context.ledger.step().is_none();
         if !is_by_operator {
             context.memory.record_restart(probe);

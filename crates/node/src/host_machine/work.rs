@@ -51,6 +51,11 @@ fn drive_step(context: &mut StepContext, step: Step, work: &Work, probe: &Health
         Step::BackingUp => drain::drive_backing_up(context, work, probe),
         Step::Swapping => swap::drive_swapping(context, work, probe),
         Step::Restarting => swap::drive_restarting(context, work, probe),
+        Step::Verifying | Step::Rejoining | Step::Soaking
+            if context.ledger.is_stopped_on_request() =>
+        {
+            Flow::Wait
+        }
         Step::Verifying => verify::drive_verifying(context, work, probe),
         Step::Rejoining => verify::drive_rejoining(context, work, probe),
         Step::Soaking => verify::drive_soaking(context, work, probe),

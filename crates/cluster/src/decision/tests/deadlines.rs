@@ -273,6 +273,27 @@ fn only_updated_nodes_fail_for_staying_unhealthy() {
 }
 
 #[test]
+fn node_that_an_operator_stopped_does_not_fail() {
+    for is_stopped in [true, false] {
+        let mut updated = Fixture::with_nodes(3);
+        updated.mark_updated([2]);
+        let mut soaking = with_status(Status::Updating {
+            step: Some(Step::Soaking),
+        });
+        set_elapsed(&mut soaking, 1_000_000_000);
+        for mut fixture in [updated, soaking] {
+            fixture.set_unhealthy(2, 600_000);
+            let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+                panic!("the host should have a recent sample");
+            };
+            let sample = std::sync::Arc::make_mut(sample);
+            sample.remarks.is_stopped_on_request = is_stopped;
+            assert_eq!(failed_node(&fixture).is_none(), is_stopped);
+        }
+    }
+}
+
+#[test]
 fn sample_from_before_the_result_does_not_fail_a_repaired_node() {
     let earlier = Generation::default();
     let current = earlier.next();

@@ -235,10 +235,14 @@ impl Pm2 {
     fn parse_process_list(&self, output: &str) -> Result<ServiceStatus, Error> {
         let entry: ProcessEntry = self.find_entry(output)?;
         let listed: stored::Listed = self.find_entry(output)?;
+        let status = entry.into_status(&pm2_shell_command(&self.home));
+        // After one of these exit codes, PM2 leaves the application stopped.
+        let has_stop_codes = !listed.pm2_env["stop_exit_codes"].is_null();
         Ok(ServiceStatus {
+            is_stop_requested: status.is_stop_requested && !has_stop_codes,
             program: Some(program::binary_of(&listed.pm2_env)).filter(|it| it.is_absolute()),
             kills_early: kill_timeout::is_short(&listed.pm2_env),
-            ..entry.into_status(&pm2_shell_command(&self.home))
+            ..status
         })
     }
 
@@ -301,6 +305,7 @@ impl ProcessEntry {
         ServiceStatus {
             pid,
             state,
+            is_stop_requested: state == ServiceState::Stopped && autorestart,
             program: None,
             unit_command: None,
             unit_to_reload: None,
@@ -495,6 +500,7 @@ mod tests {
             pid: Some(7),
             program: None,
             state: ServiceState::Up,
+            is_stop_requested: false,
             auto_restart: true,
             restart_delay: Duration::ZERO,
             launch_inputs: LaunchInputs::default(),

@@ -46,7 +46,8 @@ const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
     Result,ExecStartPre,ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles,BindPaths,BindReadOnlyPaths,DropInPaths,\
     ExecStartEx,Transient,RefuseManualStart,RefuseManualStop,RuntimeDirectoryPreserve,ControlPID,ControlGroup,ExecStop,KillSignal,\
-    ConditionResult,ConditionTimestampMonotonic,NeedDaemonReload";
+    ConditionResult,ConditionTimestampMonotonic,NeedDaemonReload,\
+    InactiveExitTimestampMonotonic,ActiveExitTimestampMonotonic,ExecMainExitTimestampMonotonic";
 
 /// The output of `systemctl show`.
 struct Properties(BTreeMap<String, String>);
@@ -89,6 +90,15 @@ impl Properties {
     /// systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
     fn restarts_automatically(&self) -> bool {
         matches!(self.get("Restart"), "always" | "on-success") && self.get("SubState") != "exited"
+    }
+
+    /// Whether the unit's last run began to stop before its main process exited, which shows a request.
+    /// The times are zero if systemd has unloaded the unit since.
+    fn stopped_before_exit(&self) -> bool {
+        let time = |name: &str| self.get(name).parse::<u64>().unwrap_or(0);
+        let stop = time("ActiveExitTimestampMonotonic");
+        time("InactiveExitTimestampMonotonic") < stop
+            && stop < time("ExecMainExitTimestampMonotonic")
     }
 
     /// Before the main process, a wrapper or `ExecStartPre=` runs. `ExecStartPost=` delays nothing.
@@ -248,6 +258,8 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
             .program()
             .zip(drift::command_line(properties).map(str::to_owned)),
         state,
+        is_stop_requested: state == ServiceState::Stopped
+            && (auto_restart || properties.stopped_before_exit()),
         auto_restart,
         restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
         drift: unsafe_restart.or_else(changes),
@@ -642,6 +654,26 @@ mod tests {
                 UnitProcesses::default(),
             );
             assert_eq!((status.pid, status.state), (None, state));
+        }
+    }
+
+    #[test]
+    fn clean_exit_is_not_a_requested_stop() {
+        for (state, restart, [start, stop, exit], is_requested) in [
+            ("inactive", "always", [0, 0, 0], true),
+            ("inactive", "on-failure", [1, 2, 3], true),
+            ("inactive", "on-failure", [1, 3, 2], false),
+            ("inactive", "on-failure", [2, 1, 3], false),
+            ("inactive", "on-failure", [0, 0, 0], false),
+            ("failed", "always", [1, 2, 3], false),
+        ] {
+            let text = format!(
+                "ActiveState={state}\nRestart={restart}\nInactiveExitTimestampMonotonic={start}\n\
+                 ActiveExitTimestampMonotonic={stop}\nExecMainExitTimestampMonotonic={exit}"
+            );
+            let properties = Properties::parse(&text);
+            let status = service_status("aegis.service", &properties, UnitProcesses::default());
+            assert_eq!(status.is_stop_requested, is_requested, "{text}");
         }
     }
 

@@ -27,6 +27,7 @@ mod failed_starts;
 mod isolation;
 mod lost_probes;
 mod own_trouble;
+mod requested_stop;
 mod settings;
 
 mod data_checks;

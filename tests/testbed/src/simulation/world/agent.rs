@@ -536,6 +536,7 @@ impl World {
                 problem: machine.ledger.missing_data.clone(),
                 crashes: machine.ledger.crash_count(),
                 rolls_back_at_exit: machine.ledger.rolls_back_at_exit(),
+                is_stopped_on_request: machine.ledger.is_stopped_on_request(),
                 data: member.host.data.records.status(),
                 ..Remarks::default()
             },
