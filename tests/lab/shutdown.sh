@@ -93,10 +93,27 @@ has_secrets() { # PORT
     done
 }
 
-files_with() { grep -rlsIF "$1" /var/lib/aegis-updates* /var/log/aegis-updates* /etc/aegis-updates | grep .; }
-has_no_plain_secret() { ! files_with lab-secret-; }
+# Returns 1 if no file has the text, and 2 if the search failed. It retries, because a running daemon can
+# remove a file during the search.
+files_with() (
+    shopt -s nullglob
+    for _ in 1 2 3; do
+        status=0
+        found=$(grep -rlIF "$1" /var/lib/aegis-updates* /var/log/aegis-updates* /etc/aegis-updates) || status=$?
+        case $status in
+            0) echo "$found"; return 0 ;;
+            1) return 1 ;;
+        esac
+        sleep 0.3
+    done
+    return 2
+)
+finds_nothing() { local status=0; "$@" || status=$?; [ "$status" = 1 ]; }
+has_no_plain_secret() { finds_nothing files_with lab-secret-; }
 has_export() { files_with '"ciphertext":'; }
-has_no_export() { ! has_export && has_no_plain_secret; }
+has_no_export() { finds_nothing has_export && has_no_plain_secret; }
+# shellcheck disable=SC2317,SC2329 # `files_with` calls this `grep`.
+rejects_failed_search() (grep() { return 2; }; ! has_no_export && ! has_no_plain_secret)
 has_unit() { systemctl is-active --quiet "aegis-updates-secrets-${NAMES[$1],,}"; }
 expect_secrets() { within 60 all_up; each_node within 40 has_secrets; }
 

@@ -46,7 +46,7 @@ const SUPERVISOR: &str = "\
     forbidden: turn_off carry_secrets; systemctl disable $DAEMON REBOOT expect_no_export";
 
 const WITHOUT_SET_UP: &str = "\
-    default: REBOOT expect_kept
+    default: REBOOT expect_kept; rejects_failed_search
     off: turn_off export_at_shutdown; systemctl disable $DAEMON REBOOT expect_no_export
     on-again: restore_default REBOOT expect_kept
     leave: leave_and_check";
