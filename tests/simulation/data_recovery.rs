@@ -247,7 +247,7 @@ fn advice_allows_a_downgrade_of_nodes_that_are_down() {
 fn rare_restores_and_counts_pass() {
     let data: crate::Simulate = simulate;
     crate::assert_rare_seeds(&[
-        (data, 5_681, "a requested copy has an unreadable file"),
+        (data, 22, "a requested copy has an unreadable file"),
         (data, 5_878, "the second sample of a count fails"),
     ]);
 }

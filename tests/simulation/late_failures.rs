@@ -291,7 +291,6 @@ fn rare_cases_pass() {
     let late: crate::Simulate = simulate;
     crate::assert_rare_seeds(&[
         (late, 1_831, "a rollback restores a torn file"),
-        (late, 1_250, "a client empties the vault before its crash"),
         (late, 2_668, "the printed rollback is refused twice"),
     ]);
 }

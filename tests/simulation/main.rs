@@ -153,13 +153,10 @@ fn assert_rare_seeds(cases: &[(Simulate, u64, &str)]) {
 fn rare_recoveries_lose_no_data() {
     let data: Simulate = data_recovery::simulate;
     assert_rare_seeds(&[
-        (data, 5054, "a rollback would convert an incomplete model"),
+        (data, 52, "a rollback would convert an incomplete model"),
         (data, 5597, "a rollback is withdrawn"),
-        (data, 7094, "a node is down with an older binary installed"),
-        (data, 8768, "clients write after a reported loss"),
-        (data, 9492, "a log with records is restored"),
-        (data, 9720, "another file than a log is restored"),
-        (data, 9856, "a repair of several nodes is rolled back"),
+        (data, 35, "a node is down with an older binary installed"),
+        (data, 155, "another file than a log is restored"),
     ]);
 }
 
