@@ -98,6 +98,9 @@ pub enum LossCause {
     /// New replicated writes were applied before stored ones, so an update or a delete may have
     /// missed its row.
     Reordered,
+    /// The model was empty after a crash, and the next process had already replaced its files. They no
+    /// longer show whether the crash or a client emptied it.
+    Overwritten,
 }
 
 impl LostData {
@@ -128,6 +131,10 @@ impl fmt::Display for LostData {
             LossCause::Unexplained => {
                 format!("{amount} disappeared during a restart, unless clients deleted them")
             }
+            LossCause::Overwritten => format!(
+                "{model} was empty after a crash, which may have lost {amount}, unless clients had \
+                 deleted them"
+            ),
             LossCause::StoreFull => format!("the write store was full and refused {amount}"),
             LossCause::Reordered => format!("{amount} reached the database out of order"),
             LossCause::Interrupted => format!("{amount} may not have been applied"),

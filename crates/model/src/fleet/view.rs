@@ -95,6 +95,8 @@ pub struct Remarks {
     pub has_crashed: bool,
     /// How often the host has seen the current binary crash since a plan started it.
     pub crashes: u32,
+    /// How many of the current binary's crashes were in the last hour. A plan's restart resets it.
+    pub recent_crashes: u32,
     /// Whether the host rolls the node back when its process next exits.
     pub rolls_back_at_exit: bool,
     /// Whether an operator has stopped the database during a plan, and it is not back yet.
