@@ -224,7 +224,7 @@ fn reach_moment(world: &mut World, case: &mut Case) -> Result<(), Violation> {
             // The host must have seen the vault in use, and a client can delete the secret meanwhile.
             loop {
                 store_secret(world, other);
-                world.catch_up(world.members[other].id);
+                world.follow_up(world.members[other].id, true);
                 if !world.members[other].host.data.memory[VAULT].is_empty() {
                     break;
                 }

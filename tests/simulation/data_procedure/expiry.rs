@@ -3,6 +3,8 @@
 use aegis_updates_model::data::COPY_KEPT_MS;
 use aegis_updates_node::data::procedure::Purpose;
 
+use aegis_updates_node::data::carry_step::PlanActivity;
+
 use super::*;
 
 fn copies(host: &ModelHost<'_>) -> String {
@@ -19,7 +21,8 @@ fn pass(host: &mut ModelHost<'_>, elapsed_ms: u64, are_needed: bool) -> String {
 fn run_plan(host: &mut ModelHost<'_>, mut task: DataTask) {
     task.rollback_target = Some(running(host));
     run(host, &task);
-    complete(procedure::check_after_crash(host, false)).unwrap();
+    let facts = host.facts(PlanActivity::Idle, false, false);
+    host.follow_up(&facts);
     pass(host, 0, false);
 }
 

@@ -6,7 +6,7 @@ use aegis_updates_testbed::simulation::data::database::Rows;
 use super::*;
 
 fn is_loss_reported(host: &ModelHost<'_>) -> bool {
-    !procedure::lost_in_crash(&host.host.data.records).is_empty()
+    !host.host.data.records.memory_losses().is_empty()
 }
 
 #[test]

@@ -20,7 +20,7 @@ fn drain(host: &mut ModelHost<'_>) -> Vec<RebootNote> {
 fn undrain(host: &mut ModelHost<'_>) -> bool {
     complete(procedure::catch_up(host, false)).unwrap();
     assert!(host.host.data.export.is_empty());
-    !procedure::lost_in_crash(&host.host.data.records).is_empty()
+    !host.host.data.records.memory_losses().is_empty()
 }
 
 #[test]

@@ -57,6 +57,16 @@ impl DataDir {
     /// The directory itself is opened with this process's rights, because systemd keeps that of a
     /// `DynamicUser=` service below one that only root may enter.
     pub fn open(path: &Path, owner: Option<Owner>) -> Result<Self, Error> {
+        let directory = Self::open_to_read(path, owner)?;
+        // The path may itself be a link that the user made, to a directory that is not its own.
+        directory.run("write to", Path::new("."), |path| {
+            check_access(path, Access::WRITE_OK)
+        })?;
+        Ok(directory)
+    }
+
+    /// Like `open`, for a caller that changes and copies nothing. The directory may be read-only.
+    pub fn open_to_read(path: &Path, owner: Option<Owner>) -> Result<Self, Error> {
         let handle = open_directory(path).map_err(io_context("open", path))?;
         let owner = owner.or_else(|| {
             let parts = path.ancestors().map(fs::symlink_metadata);
@@ -69,17 +79,12 @@ impl DataDir {
             owners.find(|owner| owner.user != 0)
         });
         let is_root = rustix::process::geteuid().is_root();
-        let directory = Self {
+        Ok(Self {
             handle,
             path: path.to_owned(),
             owner: owner.filter(|owner| is_root && owner.user != 0),
             own_files: OwnFiles::default(),
-        };
-        // The path may itself be a link that the user made, to a directory that is not its own.
-        directory.run("write to", Path::new("."), |path| {
-            check_access(path, Access::WRITE_OK)
-        })?;
-        Ok(directory)
+        })
     }
 
     /// Omits these files from every listing.

@@ -1,6 +1,7 @@
 //! Inspects processes and their sockets, and runs commands.
 
 pub(crate) mod excerpts;
+mod exit_watch;
 pub(crate) mod identity;
 pub(crate) mod idle;
 pub(crate) mod launch;

@@ -4,25 +4,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_host_os::since_boot_ms;
-use aegis_updates_model::data::status::LostData;
+use aegis_updates_node::data::records::Delivery;
 use aegis_updates_node::data::replication::PAUSE_MAX_MS;
-use aegis_updates_node::host_machine::{DataOutcome, Input};
+use aegis_updates_node::host_machine::Input;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::driver::DriverEvent;
 use super::effects::HostEffects;
-use crate::protection::secrets::SecretsMonitor;
-use crate::protection::{CrashMonitor, ReplacementMonitor};
+use crate::protection::RunMonitor;
 
 /// How often to check that the process manager is running. Without it, the database would stay down
 /// after its next crash.
 const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the write listener is checked during a plan.
 const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// How often a verified process is checked for its exit. The next one may overwrite a torn file.
-const EXIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Starts the tasks. Dropping the result ends them.
 pub(super) fn spawn(
@@ -31,9 +28,7 @@ pub(super) fn spawn(
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     tasks.spawn(monitor_process_manager(effects.clone(), events.clone()));
-    tasks.spawn(monitor_memory(effects.clone(), events.clone()));
-    tasks.spawn(monitor_crashes(effects.clone(), events.clone()));
-    tasks.spawn(monitor_replacement(effects.clone(), events.clone()));
+    tasks.spawn(monitor_runs(effects.clone(), events.clone()));
     tasks.spawn(monitor_replication(effects.clone(), events.clone()));
     tasks.spawn(monitor_service(effects.clone()));
     tasks.spawn(monitor_pauses(effects.clone()));
@@ -122,88 +117,13 @@ async fn monitor_process_manager(
     }
 }
 
-/// Imports the exported secrets after an unplanned restart, and reports any that were lost.
-async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSender<DriverEvent>) {
+/// Follows the database's runs between planned restarts, and reports what their checks find.
+async fn monitor_runs(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSender<DriverEvent>) {
     let Some(protector) = effects.protector() else {
         return;
     };
-    let mut monitor = SecretsMonitor::new(protector);
-    let mut pause = MANAGER_CHECK_INTERVAL;
-    loop {
-        sleep(pause).await;
-        let report = async {
-            let losses = monitor.run_pass().await?;
-            match report_losses(&events, &losses).await {
-                true => monitor.confirm_reported().await,
-                false => Ok(()),
-            }
-        };
-        pause = match report.await {
-            Ok(()) => MANAGER_CHECK_INTERVAL,
-            Err(why) => {
-                tracing::warn!(%why, "cannot check or import the secrets after a restart");
-                (pause * 2).min(MANAGER_CHECK_INTERVAL * 30)
-            }
-        };
-    }
-}
-
-/// Checks that a binary which was installed outside a plan reads the data, and reports what it overwrote.
-async fn monitor_replacement(
-    effects: Arc<dyn HostEffects>,
-    events: mpsc::UnboundedSender<DriverEvent>,
-) {
-    let Some(protector) = effects.protector() else {
-        return;
-    };
-    let mut monitor = ReplacementMonitor::new(protector);
-    loop {
-        sleep(MANAGER_CHECK_INTERVAL).await;
-        if let Err(why) = Box::pin(monitor.run_pass()).await {
-            tracing::warn!(%why, "cannot check whether the replaced binary reads the data");
-        }
-        let losses = monitor.losses();
-        if report_losses(&events, &losses).await
-            && let Err(why) = monitor.confirm_reported(&losses).await
-        {
-            tracing::warn!(%why, "cannot record that a loss was reported");
-        }
-    }
-}
-
-/// Checks the data after a crash in a plan, and reports the findings.
-async fn monitor_crashes(
-    effects: Arc<dyn HostEffects>,
-    events: mpsc::UnboundedSender<DriverEvent>,
-) {
-    let Some(protector) = effects.protector() else {
-        return;
-    };
-    let monitor = CrashMonitor::new(protector);
-    let mut pause = EXIT_CHECK_INTERVAL;
-    loop {
-        sleep(pause).await;
-        let report = async {
-            let findings = monitor.run_pass().await?;
-            for finding in &findings {
-                tracing::warn!("{finding}");
-            }
-            let outcome = DataOutcome::from_findings(&findings);
-            match !findings.is_empty() && deliver(&events, [Input::CrashChecked(outcome)]).await {
-                true => monitor.confirm_reported(&findings).await,
-                false => Ok(()),
-            }
-        };
-        let result = report.await;
-        if let Err(why) = &result {
-            tracing::warn!(%why, "cannot check the data after a crash");
-        }
-        pause = match result {
-            Ok(()) if monitor.is_following() => EXIT_CHECK_INTERVAL,
-            Ok(()) => (pause * 2).min(MANAGER_CHECK_INTERVAL),
-            Err(_) => (pause * 2).min(MANAGER_CHECK_INTERVAL * 30),
-        };
-    }
+    let monitor = RunMonitor::new(protector);
+    Box::pin(monitor.run(|delivery| report(&events, delivery))).await;
 }
 
 /// Keeps the write listener running during a plan, and reports the writes that may have been missed.
@@ -218,14 +138,18 @@ async fn monitor_replication(
     let mut last_error = None;
     loop {
         let is_plan_active = protector.site.link.active_plan().is_some();
-        let report = async {
+        let pass = async {
             let losses = protector.standby.watch_replication().await?;
-            match report_losses(&events, &losses).await {
+            let delivery = Delivery {
+                losses: losses.clone(),
+                ..Delivery::default()
+            };
+            match report(&events, delivery).await {
                 true => protector.standby.confirm_losses_reported(&losses).await,
                 false => Ok(()),
             }
         };
-        let error = report.await.err();
+        let error = pass.await.err();
         if let Some(why) = error.as_ref().filter(|_| error != last_error) {
             tracing::warn!(%why, "cannot maintain the write listener");
         }
@@ -239,20 +163,18 @@ async fn monitor_replication(
     }
 }
 
-/// Returns true if there are losses and they have reached the ledger.
-async fn report_losses(events: &mpsc::UnboundedSender<DriverEvent>, losses: &[LostData]) -> bool {
-    for lost in losses {
+/// Passes a delivery to the state machine. Returns true if it is not empty, and has reached the ledger.
+async fn report(events: &mpsc::UnboundedSender<DriverEvent>, delivery: Delivery) -> bool {
+    if delivery.is_empty() {
+        return false;
+    }
+    for finding in &delivery.findings {
+        tracing::warn!("{finding}");
+    }
+    for lost in &delivery.losses {
         tracing::warn!("{lost}");
     }
-    !losses.is_empty() && deliver(events, losses.iter().cloned().map(Input::DataLost)).await
-}
-
-/// Returns whether the inputs have reached the ledger.
-async fn deliver(
-    events: &mpsc::UnboundedSender<DriverEvent>,
-    inputs: impl IntoIterator<Item = Input>,
-) -> bool {
-    for input in inputs {
+    for input in Input::of_delivery(delivery) {
         let _ = events.send(DriverEvent::Input(input));
     }
     let (done, flushed) = oneshot::channel();

@@ -21,7 +21,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::Write;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host_database::aegis::CommandLine;
@@ -64,8 +63,8 @@ pub enum FileJob {
     Survey,
     /// Finds out whether Aegis has completed a save since this Unix time, in milliseconds.
     HasSavedSince(u64),
-    /// Lists the models of which Aegis has left a file torn in this period.
-    TornModels(Range<u64>),
+    /// Describes the files of Aegis's models: when each was written, and whether it is torn.
+    ModelFiles,
     /// Lists the files that no model explains.
     OtherFiles(Files),
     /// Fails unless this many copies fit on the disk.
@@ -156,7 +155,7 @@ impl FileJob {
     /// No job starts that kind of restore, so none appears after the check.
     pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
         match self {
-            Self::Survey | Self::HasSavedSince(_) | Self::TornModels(_) => false,
+            Self::Survey | Self::HasSavedSince(_) | Self::ModelFiles => false,
             Self::List => match CopyStore::open(data_dir) {
                 Ok(store) => store.has_unfinished_restore(),
                 // A store that cannot be read may have such a restore.
@@ -194,7 +193,7 @@ impl FileJob {
             Self::HasSavedSince(unix_ms) => {
                 json!(aegis::has_saved_since(*unix_ms, |path| data.inspect(path))?)
             }
-            Self::TornModels(unix_ms) => json!(aegis::torn_models(&data, unix_ms)?),
+            Self::ModelFiles => json!(aegis::model_files(&data)?),
             Self::OtherFiles(files) => match (Scope::of(adapter), files) {
                 (None, _) => json!(OtherFiles::new()),
                 (Some(scope), Files::Live) => json!(scope.list(&data, true)?),

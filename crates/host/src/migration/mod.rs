@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | 0.1.0 | Baselines and a restart in place of `records` | `baselines` |
 //! | 0.2.0 | The restore of a `--back-up-data` copy beside `records` | `backup_restore` |
+//! | Up to 0.7.0 | Unreported findings in a list for each check | `outbox` |
 //!
 //! Any later release may have left these forms, because it rewrote the file only with a change.
 //! The conversion is one atomic write, so after a crash or on a full disk the next start repeats it.
@@ -18,6 +19,7 @@
 
 mod backup_restore;
 mod baselines;
+mod outbox;
 mod plain_exports;
 #[cfg(test)]
 mod tests;
@@ -86,7 +88,8 @@ fn read_outdated(path: &Path) -> Result<Option<Value>, Error> {
     };
     let has_old_field = OLD_FIELDS.iter().any(|name| file.get(name).is_some());
     let had_stale_restores = backup_restore::remove_stale_restores(&mut file);
-    Ok((has_old_field || had_stale_restores).then_some(file))
+    let had_unreported = outbox::collect_unreported(&mut file);
+    Ok((has_old_field || had_stale_restores || had_unreported).then_some(file))
 }
 
 impl Stored {

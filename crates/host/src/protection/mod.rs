@@ -12,8 +12,8 @@
 //! | `Standby` | The record of replicated writes that may have been missed | `StateFile` |
 //! | `FenceControl` | The period in which clients are shut out | `StateFile`, `Standby` |
 //!
-//! Between steps, `SecretsMonitor` and `CrashMonitor` follow the database's process, and
-//! `ReplacementMonitor` its binary. `preview` and `catalog` serve an operator's requests.
+//! Between steps, a `RunMonitor` follows the database's runs. `preview` and `catalog` serve an
+//! operator's requests.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
@@ -22,7 +22,7 @@ pub(crate) mod catalog;
 mod copy_notes;
 mod copy_upkeep;
 mod counting;
-mod crashes;
+mod exit_files;
 mod fence;
 pub(crate) mod launcher;
 mod listener_start;
@@ -32,9 +32,9 @@ pub(crate) mod peers;
 pub(crate) mod preview;
 pub(crate) mod reboot;
 mod rehearsal;
-mod replacement;
 mod rollback_forecast;
 pub(crate) mod rows;
+mod run_monitor;
 mod runs;
 pub(crate) mod secrets;
 mod session;
@@ -60,6 +60,7 @@ use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_model::plans::version::is_below;
+use aegis_updates_node::data::carry_step::PlanActivity;
 use aegis_updates_node::data::procedure::{self, Purpose};
 use aegis_updates_node::host_machine::{
     DataCopy, DataEffect, DataOutcome, Failure, FailureKind, Ledger, Protection, Work,
@@ -69,12 +70,12 @@ use tokio_util::sync::CancellationToken;
 
 use self::copy_upkeep::CopyUpkeep;
 use self::counting::GraphCount;
-pub(crate) use self::crashes::CrashMonitor;
+use self::exit_files::FilesAtExit;
 use self::fence::FenceControl;
 pub use self::fence::find_obstacle;
 use self::rehearsal::{Forecasts, LastRehearsal};
-use self::replacement::ProbedBinaries;
-pub(crate) use self::replacement::ReplacementMonitor;
+use self::run_monitor::ProbedBinaries;
+pub(crate) use self::run_monitor::RunMonitor;
 use self::secrets::Secrets;
 use self::secrets::stop_unit::StopUnit;
 use self::session::Session;
@@ -86,7 +87,9 @@ use self::state_file::StateFile;
 /// Returns the losses that the data checks have stored, and not yet passed to the ledger.
 pub async fn stored_losses(helper: &launcher::Helper) -> Vec<LostData> {
     let state = state::State::load(helper).await.unwrap_or_default();
-    let mut losses = state.records.status().pending_losses;
+    let delivery = state.records.delivery(true);
+    let mut losses = DataOutcome::from_findings(&delivery.findings).lost;
+    losses.extend(delivery.losses);
     losses.extend(standby::stored_losses(helper).await);
     losses
 }
@@ -103,6 +106,9 @@ pub struct Protector {
     state_file: Arc<StateFile>,
     copy_upkeep: CopyUpkeep,
     graph_count: GraphCount,
+    files_at_exit: FilesAtExit,
+    /// The ledger records a crash as the end of the last run.
+    has_crashed: AtomicBool,
     /// The last result of `Host::is_failing`. True until the driver has run.
     is_failing: AtomicBool,
     /// The ledger has an unacknowledged loss of replicated writes. True until the driver has run.
@@ -123,6 +129,8 @@ impl Protector {
             probed_binaries: ProbedBinaries::default(),
             copy_upkeep: CopyUpkeep::default(),
             graph_count: GraphCount::default(),
+            files_at_exit: FilesAtExit::default(),
+            has_crashed: AtomicBool::new(false),
             is_failing: AtomicBool::new(true),
             has_lost_writes: AtomicBool::new(true),
             site,
@@ -139,11 +147,24 @@ impl Protector {
         let mut losses = ledger.unacknowledged_losses();
         let has_lost = losses.any(|it| it.model == REPLICATED_WRITES);
         self.has_lost_writes.store(has_lost, Ordering::Relaxed);
+        let has_crashed = ledger.crash_count() > 0;
+        self.has_crashed.store(has_crashed, Ordering::Relaxed);
+    }
+
+    fn has_crashed(&self) -> bool {
+        self.has_crashed.load(Ordering::Relaxed)
     }
 
     /// Whether a loss of replicated writes is unacknowledged, or has yet to reach the ledger.
     fn has_lost_writes(&self) -> bool {
         !self.standby.pending_losses().is_empty() || self.has_lost_writes.load(Ordering::Relaxed)
+    }
+
+    fn plan_activity(&self) -> PlanActivity {
+        let Some(applied) = self.site.link.applied() else {
+            return PlanActivity::Unknown;
+        };
+        PlanActivity::of(applied.is_plan_active, applied.intent.as_ref())
     }
 
     fn is_failing(&self) -> bool {

@@ -19,6 +19,7 @@ use std::ops::Range;
 use aegis_updates_host_database::CopyStore;
 use aegis_updates_host_os::{run_blocking, start_lock, step_span, unix_ms};
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::ExitFiles;
 use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_model::data::error::DataError;
@@ -184,11 +185,12 @@ impl DataHost for Session<'_> {
         self.find_save_since(unix_ms).await
     }
 
-    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, DataError> {
-        match self.site.adapter.surveys_files() {
-            true => self.file_job(FileJob::TornModels(unix_ms)).await,
-            false => Ok(BTreeSet::new()),
-        }
+    async fn exit_files(&mut self, unix_ms: Range<u64>) -> Result<ExitFiles, DataError> {
+        self.find_exit_files(unix_ms).await
+    }
+
+    fn has_crashed(&self) -> bool {
+        self.protector.has_crashed()
     }
 
     async fn has_secrets(&mut self) -> Result<bool, DataError> {

@@ -3,6 +3,7 @@
 pub mod carry;
 pub mod copy;
 pub mod error;
+mod exit_files;
 pub mod fence;
 pub mod fingerprint;
 pub mod layout;
@@ -19,6 +20,7 @@ pub mod trial;
 pub use self::carry::{Carry, Export, ExportMode, Exported, Imported, MemoryState, SETTINGS};
 pub use self::copy::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained, newest};
 pub use self::error::{DataError, WrongState};
+pub use self::exit_files::{ExitFiles, ModelFile};
 pub use self::fence::{CLIENT_WAIT, Fence, is_same_hold, is_unbroken};
 pub use self::layout::{Layout, Storage};
 pub use self::other_files::listing::{

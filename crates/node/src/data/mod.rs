@@ -16,6 +16,6 @@ mod evidence;
 pub mod procedure;
 pub mod records;
 
-pub use self::decision::{carry_step, fence};
+pub use self::decision::{carry_step, fence, follow_up};
 pub use self::evidence::{outage, replication, row_gaps};
 pub use self::procedure::host;

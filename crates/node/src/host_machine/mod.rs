@@ -100,6 +100,7 @@ mod requested_stop;
 mod restore;
 
 mod data_checks;
+mod delivery;
 mod statements;
 
 pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};

@@ -12,14 +12,14 @@
 //! `database.export_at_shutdown`, and omits secrets that Aegis keeps in its own files.
 //!
 //! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if one
-//! is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise `monitor` does.
+//! is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise `upkeep` does.
 
 pub(crate) mod carried;
 pub(crate) mod encryption;
-mod monitor;
 pub(crate) mod names;
 pub(crate) mod stop_export;
 pub(crate) mod stop_unit;
+mod upkeep;
 pub(crate) mod volatile;
 
 use std::io;
@@ -37,8 +37,8 @@ use aegis_updates_model::fleet::problem::{HostProblem, ProblemKind};
 
 use self::carried::{Carried, Login, keep_replaced, paths, probe, read_vault, replaced_problem};
 use self::encryption::ExportKey;
-pub(crate) use self::monitor::SecretsMonitor;
 use self::stop_unit::StopUnit;
+pub(super) use self::upkeep::SecretsUpkeep;
 use super::launcher::Helper;
 use super::live_files::inspector;
 use super::runs::{run_of, running_holder};

@@ -14,6 +14,7 @@ pub mod carry_step;
 mod conversion;
 pub(super) mod expiry;
 pub mod fence;
+pub mod follow_up;
 mod forward;
 mod named_models;
 mod other_files;

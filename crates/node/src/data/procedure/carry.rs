@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Amount, DataError, ExportMode, Fence, Files, Finding, Imported, Loss, LossCause, LostData,
-    MemoryState, SETTINGS, Trial,
+    Amount, DataError, ExportMode, Fence, Files, Finding, Imported, Loss, MemoryState, SETTINGS,
+    Trial,
 };
 
 use super::comparison::Check;
@@ -13,7 +13,6 @@ use super::host::{DataHost, Process};
 use super::step::Step;
 use crate::data::decision::Verdict;
 use crate::data::evidence::{Facts, Live, Situation};
-use crate::data::records::Records;
 
 impl<H: DataHost> Step<'_, H> {
     /// Notices whether the process that held the memory has exited. Returns `None` for a database that
@@ -234,19 +233,6 @@ impl<H: DataHost> Check<'_, H> {
         findings.push(Finding::NotImported(DataError::sealed()));
         Ok(())
     }
-}
-
-/// Returns the losses that have not reached the ledger yet.
-pub fn lost_in_crash(records: &Records) -> Vec<LostData> {
-    let lost = |model: &String| LostData::new(model, None, LossCause::Restart);
-    records.carry().lost().iter().map(lost).collect()
-}
-
-/// Forgets those losses, once the ledger has them.
-pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), DataError> {
-    let mut records = host.load().await?;
-    records.carry_mut().clear_losses();
-    host.store(&records).await
 }
 
 /// Follows a running process that cannot take its import yet, so that its exit does not lose its own

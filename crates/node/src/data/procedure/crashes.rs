@@ -1,4 +1,4 @@
-//! Checks the data of a node that exits without its save during a plan (R24).
+//! Follows the database's run, and checks the data when it exits outside a planned restart (R24, R31).
 //!
 //! The host looks for torn files as soon as it notices the exit, because the next process overwrites
 //! them. It then counts that process, whether the process manager or a rollback has started it. Nothing
@@ -6,94 +6,139 @@
 
 use std::collections::BTreeSet;
 
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::carry::Run;
 use aegis_updates_model::data::{DataError, Finding, Reading, Storage};
 
 use super::host::{DataHost, Process, Sampling};
 use super::step::Step;
-use crate::data::decision::after_crash;
-use crate::data::records::{CrashWatch, Restart};
+use crate::data::decision::after_crash::{self, Exit};
+use crate::data::records::{CrashWatch, Restart, RunReading};
 
-/// Checks the data after an exit outside a planned restart, and ends the watch unless `is_needed`.
-/// Returns the findings until `confirm_crash_findings`.
-pub async fn check_after_crash(
-    host: &mut impl DataHost,
-    is_needed: bool,
-) -> Result<Vec<Finding>, DataError> {
-    let mut step = Step::load(host).await?;
-    if step.records.restart().is_none() && step.records.crash_watch().is_some() {
-        step.follow_process(is_needed).await?;
-    }
-    let watch = step.records.crash_watch();
-    Ok(watch.map_or_else(Vec::new, |it| it.findings().to_vec()))
-}
-
-/// Forgets these findings, once the ledger has them.
-pub async fn confirm_crash_findings(
-    host: &mut impl DataHost,
-    reported: &[Finding],
-) -> Result<(), DataError> {
-    let mut records = host.load().await?;
-    records.confirm_crash_findings(reported);
-    host.store(&records).await
-}
-
-/// Whether the watched process has exited, and its successor has not been counted yet.
-const fn is_due(watch: &CrashWatch) -> bool {
-    watch.run().is_none()
-}
-
+/// The steps between planned restarts.
 impl<H: DataHost> Step<'_, H> {
-    async fn follow_process(&mut self, is_needed: bool) -> Result<(), DataError> {
-        let began_ms = self.host.unix_ms();
+    /// Follows the running process without counting it, which is enough to find torn files.
+    pub(super) async fn begin_following(&mut self) -> Result<(), DataError> {
+        let unix_ms = self.host.unix_ms();
+        let running = self.observe_run().await?;
+        let has_files = self.host.layout().storage == Storage::Directory;
+        if let Some((run, binary)) = running
+            && has_files
+            && self.records.crash_watch().is_none()
+        {
+            let reading = self.run_reading(run, binary, &Reading::default(), unix_ms);
+            let watch = CrashWatch::outside_plan(reading);
+            self.records.begin_crash_watch(Some(watch));
+        }
+        self.store().await
+    }
+
+    /// Replaces the last reading of a run that is still alive.
+    pub(super) async fn refresh_reading(&mut self) -> Result<(), DataError> {
+        let unix_ms = self.host.unix_ms();
         self.host.observe_process().await?;
-        self.notice_crash(began_ms).await;
+        let counted = self.host.count(Sampling::Once).await?;
+        // Checked afterwards, because a count of the next run would hide what a crash has lost.
+        if let Some((run, binary)) = self.observe_run().await?
+            && self.is_following(run)
+        {
+            let reading = self.run_reading(run, binary, &counted, unix_ms);
+            self.records.record_run_reading(reading);
+        }
+        self.store().await
+    }
+
+    /// Checks the files of the run that has exited, and compares the next run once that can be counted.
+    pub(super) async fn check_exit(&mut self, is_plan_open: bool) -> Result<(), DataError> {
+        let unix_ms = self.host.unix_ms();
+        let successor = self.observe_run().await?;
+        self.notice_crash(unix_ms).await;
         // The count can be slow, and the evidence of a torn file does not return.
         self.store().await?;
-        let successor = self.host.run();
-        if let Some(run) = successor.filter(|_| self.records.crash_watch().is_some_and(is_due)) {
-            let held = match self.host.count(Sampling::Once).await {
-                Ok(actual) => {
-                    self.compare_after_crash(&actual, &BTreeSet::new());
-                    self.stored_models(&actual)
-                }
-                Err(_) if is_needed => return Ok(()),
-                Err(why) => {
+        let watch = self.records.crash_watch();
+        let is_due = watch.is_some_and(CrashWatch::is_comparison_due);
+        let has_plan_ended = watch.is_some_and(CrashWatch::has_plan_ended);
+        let Some((run, binary)) = successor.filter(|_| is_due) else {
+            return Ok(());
+        };
+        let counted = match self.host.count(Sampling::Once).await {
+            Ok(counted) => counted,
+            Err(_) if is_plan_open => return Ok(()),
+            Err(why) if has_plan_ended && why.is_interruption() => return Ok(()),
+            // The run is followed without a reading. The plan that expected one says so.
+            Err(why) => {
+                if !has_plan_ended {
                     let findings = vec![Finding::NotCompared(why)];
                     self.records.record_crash_findings(findings);
-                    Reading::default()
                 }
-            };
-            self.records.record_held(held, run, began_ms);
+                Reading::default()
+            }
+        };
+        self.compare_after_crash(binary, &counted, &BTreeSet::new());
+        let reading = self.run_reading(run, binary, &counted, unix_ms);
+        self.records.record_run_reading(reading);
+        self.store().await
+    }
+
+    /// Deletes the copy that stayed only for a crash during the plan.
+    pub(super) async fn end_plan(&mut self, keeps_following: bool) -> Result<(), DataError> {
+        let watch = self.records.crash_watch();
+        if watch.is_none_or(CrashWatch::is_comparison_due) {
+            return Ok(());
         }
-        let is_settled = |watch: &CrashWatch| !is_due(watch) && watch.findings().is_empty();
-        if !is_needed
-            && self.records.crash_watch().is_some_and(is_settled)
-            && let Some(copy) = self.records.end_crash_watch()
-        {
+        let unusable = self.records.record_plan_end();
+        if !keeps_following {
+            self.records.begin_crash_watch(None);
+        }
+        if let Some(copy) = unusable {
             self.expire_watched(&copy).await?;
         }
         self.store().await
     }
 
-    /// Notices that the watched process has exited. The caller has called `process` after `unix_ms`.
+    async fn observe_run(&mut self) -> Result<Option<(Run, Digest)>, DataError> {
+        Ok(match self.host.observe_process().await? {
+            Process::Running(binary) => self.host.run().map(|run| (run, binary)),
+            Process::Stopped { .. } => None,
+        })
+    }
+
+    fn is_following(&self, run: Run) -> bool {
+        let followed = self.records.crash_watch().and_then(CrashWatch::run);
+        followed.is_some_and(|it| it.is_same_as(run))
+    }
+
+    /// Omits the models in memory, whose loss the carry reports.
+    fn run_reading(&self, run: Run, binary: Digest, counted: &Reading, unix_ms: u64) -> RunReading {
+        let in_memory = self.host.layout().in_memory;
+        RunReading {
+            run,
+            binary,
+            held: counted.only(|model| !in_memory.contains(model)),
+            unix_ms,
+        }
+    }
+}
+
+/// What a planned restart shares with those steps.
+impl<H: DataHost> Step<'_, H> {
+    /// Notices that the followed run has exited. The caller has called `observe_process` after `unix_ms`.
     pub(super) async fn notice_crash(&mut self, unix_ms: u64) {
         let Some(watch) = self.records.crash_watch() else {
             return;
         };
         let running = self.host.run();
-        let runs = watch.run().zip(running);
-        let is_running = runs.is_some_and(|(watched, running)| watched.is_same_as(running));
+        let is_alive = running.is_some_and(|run| self.is_following(run));
         // A planned stop is judged by its save, and a planned start by its verification.
-        let is_planned =
-            self.records.has_started() || running.is_none() && self.records.restart().is_some();
-        if is_running || is_planned {
+        let is_planned_stop = running.is_none() && self.records.restart().is_some();
+        if is_alive || is_planned_stop || self.records.has_started() {
             return;
         }
-        if watch.run().is_some() {
+        if !watch.is_comparison_due() {
             self.records.record_unsaved_exit(unix_ms);
         }
-        self.find_torn(running.map_or(unix_ms, |it| it.started_unix_ms))
-            .await;
+        let until_ms = running.map_or(unix_ms, |next| next.started_unix_ms);
+        self.inspect_files(until_ms).await;
     }
 
     /// Records what the stop that follows must show. `process` was seen after `unix_ms`.
@@ -116,35 +161,60 @@ impl<H: DataHost> Step<'_, H> {
             let now_ms = self.host.unix_ms();
             self.records.record_unsaved_exit(now_ms);
             if !self.records.has_started() {
-                self.find_torn(now_ms).await;
+                self.inspect_files(now_ms).await;
             }
         }
     }
 
-    /// Reports the files that were torn before this time. If they cannot be read, the count remains.
-    async fn find_torn(&mut self, until_ms: u64) {
-        let since_ms = self.records.crash_watch().map(CrashWatch::held_at_unix_ms);
-        if let Some(since_ms) = since_ms
-            && let Ok(models) = self.host.torn_models(since_ms..until_ms).await
-        {
-            self.records.record_torn(models);
-        }
-    }
-
-    /// Judges `actual`, apart from the models that are `settled` otherwise.
-    fn compare_after_crash(&mut self, actual: &Reading, settled: &BTreeSet<String>) {
+    /// Records what the run has left in the files by this time, and reports the torn ones. If they
+    /// cannot be read, the count of the next run remains as a check.
+    async fn inspect_files(&mut self, until_ms: u64) {
         let Some(watch) = self.records.crash_watch() else {
             return;
         };
-        let held = watch.held().only(|model| !settled.contains(model));
-        let findings = after_crash::judge(&held, actual, watch.copy());
+        let period = watch.held_at_unix_ms()..until_ms;
+        let may_lack_copy = watch.has_plan_ended() && watch.copy().is_some();
+        let files = self.host.exit_files(period).await;
+        // Between plans, the copy can expire or be deleted.
+        if may_lack_copy && let Ok(copies) = self.host.copies().await {
+            self.records.forget_watched_copy_unless_in(&copies);
+        }
+        if let Ok(files) = files {
+            self.records.record_exit_files(files);
+        }
+    }
+
+    /// Compares what `binary` now holds with the last reading, apart from the models that are `settled`
+    /// otherwise.
+    fn compare_after_crash(
+        &mut self,
+        binary: Digest,
+        actual: &Reading,
+        settled: &BTreeSet<String>,
+    ) {
+        let Some(watch) = self.records.crash_watch() else {
+            return;
+        };
+        // The files of a binary that was replaced by hand are still there. `replacement` judges them.
+        if watch.has_plan_ended() && watch.binary().is_some_and(|it| it != binary) {
+            return;
+        }
+        let exit = Exit {
+            held: &watch.held().only(|model| !settled.contains(model)),
+            files: watch.files(),
+            is_crash: !watch.has_plan_ended() || self.host.has_crashed(),
+            copy: watch.copy(),
+        };
+        let findings = after_crash::judge(&exit, actual);
         self.records.record_crash_findings(findings);
     }
 
-    /// Adds the findings of the crashes before a restart to the `findings` of its comparison.
+    /// Adds the findings of the crashes before a restart to the `findings` of its comparison, in which
+    /// `binary` held `actual`.
     pub(super) fn add_crash_findings(
         &mut self,
         restart: &Restart,
+        binary: Digest,
         actual: Option<&Reading>,
         findings: &mut Vec<Finding>,
     ) {
@@ -160,38 +230,39 @@ impl<H: DataHost> Step<'_, H> {
             self.records.forget_restorable(model);
         }
         settled.extend(restart.accepted().iter().cloned());
-        let has_crashed = self
-            .records
-            .crash_watch()
-            .is_some_and(CrashWatch::has_crashed);
+        let watch = self.records.crash_watch();
+        let has_crashed = watch.is_some_and(CrashWatch::has_crashed);
+        let is_comparison_due = watch.is_some_and(CrashWatch::is_comparison_due);
         if let Some(actual) = actual.filter(|_| has_crashed) {
             // The restart's own copy was made after the crash, so it may lack what these findings name.
             self.records.record_crash_findings(std::mem::take(findings));
             // A crash that was already judged says nothing about what clients have deleted since.
-            if self.records.crash_watch().is_some_and(is_due) {
-                self.compare_after_crash(actual, &settled);
+            if is_comparison_due {
+                self.compare_after_crash(binary, actual, &settled);
             }
         }
         findings.extend(self.records.take_crash_findings());
     }
 
-    /// Watches the process that has just passed its comparison with `reading`.
-    pub(super) fn watch_for_crashes(&mut self, restart: &Restart, reading: Option<&Reading>) {
+    /// Follows the run of `binary`, which has just passed the restart's comparison with `counted`.
+    pub(super) fn watch_for_crashes(
+        &mut self,
+        restart: &Restart,
+        binary: Digest,
+        counted: Option<&Reading>,
+    ) {
         let copy = restart.origin().copy.clone().map(|(copy, _)| copy);
         let now_ms = self.host.unix_ms();
         if let Some(copy) = copy.as_ref().filter(|_| restart.has_unsaved_exit()) {
             self.records.keep_for_crash(copy, now_ms);
         }
-        let has_files = self.host.layout().storage == Storage::Directory;
-        let counted = reading.zip(self.host.run()).filter(|_| has_files);
-        let watch = counted
-            .map(|(reading, run)| CrashWatch::new(self.stored_models(reading), copy, run, now_ms));
+        let watch = match (self.host.layout().storage, self.host.run(), counted) {
+            (Storage::Directory, Some(run), Some(counted)) => {
+                let reading = self.run_reading(run, binary, counted, now_ms);
+                Some(CrashWatch::after_restart(reading, copy))
+            }
+            _ => None,
+        };
         self.records.begin_crash_watch(watch);
-    }
-
-    /// Omits the models in memory, whose loss the carry reports.
-    fn stored_models(&self, reading: &Reading) -> Reading {
-        let in_memory = self.host.layout().in_memory;
-        reading.only(|model| !in_memory.contains(model))
     }
 }

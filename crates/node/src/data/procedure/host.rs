@@ -7,8 +7,8 @@ use std::ops::Range;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::Run;
 use aegis_updates_model::data::{
-    Conversion, CopyId, CopyInfo, CopyKind, DataError, DataTask, Export, ExportMode, Exported,
-    Fence, Files, Finding, Layout, MemoryState, OtherFiles, Reading, Trial, TrialOutcome,
+    Conversion, CopyId, CopyInfo, CopyKind, DataError, DataTask, ExitFiles, Export, ExportMode,
+    Exported, Fence, Files, Finding, Layout, MemoryState, OtherFiles, Reading, Trial, TrialOutcome,
 };
 
 use crate::data::records::Records;
@@ -62,8 +62,12 @@ pub trait DataHost {
     /// show that is taken to save when it is asked to stop.
     async fn has_saved_since(&mut self, unix_ms: u64) -> bool;
 
-    /// Returns the models with a file that was last written in this period, and is empty or cut off.
-    async fn torn_models(&mut self, unix_ms: Range<u64>) -> Result<BTreeSet<String>, DataError>;
+    /// Returns what a run that has exited left in its files during this period, and which of them the
+    /// next run has replaced since.
+    async fn exit_files(&mut self, unix_ms: Range<u64>) -> Result<ExitFiles, DataError>;
+
+    /// Whether the last run that ended is known to have crashed, according to the ledger's record of runs.
+    fn has_crashed(&self) -> bool;
 
     async fn has_secrets(&mut self) -> Result<bool, DataError>;
 

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The records are stored before each change to the files, so any step can be repeated after a
-//! crash.
+//! crash. Between restarts, `follow_up` checks each exit of the database.
 
 mod carry;
 mod comparison;
@@ -16,6 +16,7 @@ mod copies;
 mod crashes;
 #[cfg(test)]
 mod finding_tests;
+mod follow_up;
 pub mod host;
 mod other_files;
 mod preconditions;
@@ -30,12 +31,11 @@ mod step;
 mod unchecked;
 mod verify;
 
-pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash, postpone_import};
+pub use self::carry::{catch_up, postpone_import};
 pub use self::copies::{check_room, expire_copies, retire_whole_copies, whole_copy_of};
-pub use self::crashes::{check_after_crash, confirm_crash_findings};
+pub use self::follow_up::{confirm_delivery, follow_up};
 pub use self::prepare::{Prepared, protect, rehearse};
 pub use self::reboot::{RebootNote, check_backup_restore, check_stop, export_for_reboot};
-pub use self::replacement::{check_replacement, confirm_overwritten};
 pub use self::save::Purpose;
 pub use self::start::{abandon, before_start};
 pub use self::verify::{confirm_reported, verify};

@@ -7,7 +7,7 @@
 //! | Is running | The running database | A trial of the previous binary, or else its last count |
 
 use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::data::{DataError, DataTask, Files, LostData, Reading, Storage, Trial};
+use aegis_updates_model::data::{DataError, DataTask, Files, Reading, Storage, Trial};
 
 use super::host::{DataHost, Process, Sampling};
 use super::questions::run_trial;
@@ -15,7 +15,7 @@ use super::step::Step;
 use crate::data::records::{ModelFiles, newly_skipped};
 
 /// Examines the running and the `installed` binary, and stores the result for `Records::status`.
-pub async fn check_replacement(
+pub(super) async fn check_replacement(
     host: &mut impl DataHost,
     installed: Digest,
 ) -> Result<(), DataError> {
@@ -32,16 +32,6 @@ pub async fn check_replacement(
         step.store().await?;
     }
     result
-}
-
-/// Forgets the losses of `Records::overwritten` that have reached the ledger.
-pub async fn confirm_overwritten(
-    host: &mut impl DataHost,
-    reported: &[LostData],
-) -> Result<(), DataError> {
-    let mut step = Step::load(host).await?;
-    step.records.confirm_overwritten(reported);
-    step.store().await
 }
 
 impl<H: DataHost> Step<'_, H> {

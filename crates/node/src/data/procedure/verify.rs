@@ -1,12 +1,17 @@
-//! The step after the start: compare the data, and end the restart if nothing is missing.
+//! The last step of a restart: compare the data of the new process with what the old one held, and
+//! end the restart if nothing is missing. The node stays out of rotation until this passes.
+//!
+//! The *origin* is the last verified binary, with its count and the copy of its files.
 
-use aegis_updates_model::data::{Amount, DataError, Finding, Loss, Objection, Storage};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::{Amount, DataError, Finding, Loss, Objection, Reading, Storage};
 use aegis_updates_model::plans::data_policy::OTHER_FILES;
 
-use super::carry::{catch_up, lost_in_crash};
+use super::carry::catch_up;
 use super::comparison::Check;
 use super::host::{DataHost, Process};
 use super::step::Step;
+use crate::data::decision::Verdict;
 use crate::data::records::Restart;
 
 /// Returns the findings if the node may serve.
@@ -21,8 +26,24 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection>
         Err(Objection::Failed(why)) => Objection::NotVerified(why),
         Err(objection) => objection,
     };
-    let unchecked = async { Step::load(host).await?.end_unchecked(&objection).await };
-    unchecked.await.ok().flatten().ok_or(objection)
+    match serve_unchecked(host, &objection).await {
+        Ok(Some(findings)) => Ok(findings),
+        Ok(None) | Err(_) => Err(objection),
+    }
+}
+
+/// Forgets the losses that `verify` returned, once the ledger has them.
+pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), DataError> {
+    let mut records = host.load().await?;
+    if !records.confirm_reported() {
+        return Ok(());
+    }
+    host.store(&records).await
+}
+
+/// Returns `Objection::Failed` if the comparison could not be completed.
+async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
+    Step::load(host).await?.verify().await
 }
 
 /// Continues the restart without the origin's copy if that is gone, and returns whether it is.
@@ -36,63 +57,124 @@ async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, DataError
         return Ok(false);
     }
     records.forget_origin_copy()?;
-    host.store(&records).await.map(|()| true)
+    host.store(&records).await?;
+    Ok(true)
 }
 
-/// Returns `Objection::Failed` if the comparison could not be completed.
-async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
-    Step::load(host).await?.verify().await
+/// Ends the restart without a comparison, if `unchecked` allows that after this objection.
+async fn serve_unchecked(
+    host: &mut impl DataHost,
+    objection: &Objection,
+) -> Result<Option<Vec<Finding>>, DataError> {
+    Step::load(host).await?.end_unchecked(objection).await
 }
 
 impl<H: DataHost> Step<'_, H> {
     async fn verify(&mut self) -> Result<Vec<Finding>, Objection> {
         let Some(restart) = self.records.restart().cloned() else {
-            if !self.records.carry().export().is_empty() {
-                // The daemon repeats an import that fails.
-                let _ = catch_up(self.host, true).await;
-            }
-            return Ok(self.records.unreported().to_vec());
+            return Ok(self.repeat_result().await);
         };
+        let binary = self.find_started_binary(&restart).await?;
+        let was_never_stopped =
+            matches!(restart, Restart::Planned(_)) && binary == restart.origin().binary;
+        if was_never_stopped {
+            return Ok(self.withdraw(&restart, binary).await?);
+        }
+        // Lost records do not return, and new ones must not hide them. Only a failed route can recover.
+        if !restart.lacks_only_access() {
+            return Err(Objection::Missing(restart.missing().to_vec()));
+        }
+        let not_imported = self.import_memory(&restart, binary).await?;
+        let (verdict, reading) = self.compare(&restart, binary, not_imported).await?;
+        if !verdict.missing.is_empty() {
+            return Err(self.keep_out_of_rotation(binary, verdict.missing).await?);
+        }
+        let findings = self.complete_findings(&restart, binary, verdict.findings, reading.as_ref());
+        Ok(self
+            .end_verified(&restart, binary, reading, findings)
+            .await?)
+    }
+
+    /// Returns the losses of a restart that has already ended. The daemon may have been killed before
+    /// its ledger had them.
+    async fn repeat_result(&mut self) -> Vec<Finding> {
+        if !self.records.carry().export().is_empty() {
+            // The daemon repeats an import that fails.
+            let _ = catch_up(self.host, true).await;
+        }
+        self.records.unreported().to_vec()
+    }
+
+    /// Returns the running binary. Fails if there is none, or its files are in no state to be compared.
+    async fn find_started_binary(&mut self, restart: &Restart) -> Result<Digest, DataError> {
         let Process::Running(binary) = self.host.observe_process().await? else {
             let detail = "it is not running".to_owned();
-            return Err(DataError::NoResponse { detail }.into());
+            return Err(DataError::NoResponse { detail });
         };
         // Passing would put a mix of files into rotation, and expire the copy that repairs it.
         if restart.is_half_restored() {
             let why =
                 "it was started during the restore of its data directory; repeat the rollback";
-            return Err(DataError::unavailable(why).into());
+            return Err(DataError::unavailable(why));
         }
-        // The restart was withdrawn before the stop.
-        if matches!(restart, Restart::Planned(_)) && binary == restart.origin().binary {
-            self.records.drop_restart();
-            // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
-            let _ = self.import(binary).await;
-            self.store().await?;
-            if restart.task().may_convert() {
-                self.delete_conversions().await;
-            }
-            return Ok(self.records.unreported().to_vec());
+        Ok(binary)
+    }
+
+    /// Ends a restart that was given up before its stop, and so has nothing to compare.
+    async fn withdraw(
+        &mut self,
+        restart: &Restart,
+        binary: Digest,
+    ) -> Result<Vec<Finding>, DataError> {
+        self.records.drop_restart();
+        // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
+        let _ = self.import(binary).await;
+        self.store().await?;
+        if restart.task().may_convert() {
+            self.delete_conversions().await;
         }
-        // Lost records do not return, and new ones must not hide them. A route may start to work.
-        if !restart.lacks_only_access() {
-            return Err(Objection::Missing(restart.missing().to_vec()));
+        Ok(self.records.unreported().to_vec())
+    }
+
+    /// Imports what the old process held only in memory. If the database refuses secrets whose loss
+    /// nobody has accepted, returns them as missing.
+    async fn import_memory(
+        &mut self,
+        restart: &Restart,
+        binary: Digest,
+    ) -> Result<Vec<Loss>, DataError> {
+        let Err(why) = self.import(binary).await else {
+            return Ok(Vec::new());
+        };
+        let total = self.records.carry().export().secrets;
+        let mut required = self.host.layout().in_memory;
+        required.retain(|model| total > 0 && !restart.accepted().contains(model));
+        // Neither failure shows a fault of the release, so the comparison is repeated.
+        if why.is_interruption() || (why.is_login() && !required.is_empty()) {
+            return Err(why);
         }
-        let mut refused = Vec::new();
-        if let Err(why) = self.import(binary).await {
-            refused = self.not_imported(&restart, why.clone())?;
-            if refused.is_empty() {
-                self.records.add_finding(Finding::NotImported(why));
-            }
+        if required.is_empty() {
+            self.records.add_finding(Finding::NotImported(why));
+            return Ok(Vec::new());
         }
+        Ok(Loss::of_each(&required, &Amount::NotServed { total, why }))
+    }
+
+    /// Compares the counted models, and then the files that no model explains.
+    async fn compare(
+        &mut self,
+        restart: &Restart,
+        binary: Digest,
+        not_imported: Vec<Loss>,
+    ) -> Result<(Verdict, Option<Reading>), Objection> {
         let mut check = Check {
             host: self.host,
             records: &mut self.records,
-            restart: &restart,
+            restart,
             binary,
         };
         let (mut verdict, reading) = check.compare().await?;
-        verdict.missing.extend(refused);
+        verdict.missing.extend(not_imported);
         check.excuse_sealed(&mut verdict).await?;
         if let Some(loss) = check.check_after_start().await? {
             match restart.policy_for(binary).accepts(OTHER_FILES) {
@@ -100,46 +182,60 @@ impl<H: DataHost> Step<'_, H> {
                 false => verdict.missing.push(loss),
             }
         }
-        if !verdict.missing.is_empty() {
-            self.records
-                .record_unverified(binary, verdict.missing.clone())?;
-            self.store().await?;
-            return Err(Objection::Missing(verdict.missing));
-        }
-        for lost in lost_in_crash(&self.records) {
+        Ok((verdict, reading))
+    }
+
+    /// Stores what is missing, and returns the objection that fails the node.
+    async fn keep_out_of_rotation(
+        &mut self,
+        binary: Digest,
+        missing: Vec<Loss>,
+    ) -> Result<Objection, DataError> {
+        self.records.record_unverified(binary, missing.clone())?;
+        self.store().await?;
+        Ok(Objection::Missing(missing))
+    }
+
+    /// Adds to the comparison's `findings` what earlier crashes have lost, and keeps the copies that
+    /// have those records.
+    fn complete_findings(
+        &mut self,
+        restart: &Restart,
+        binary: Digest,
+        mut findings: Vec<Finding>,
+        reading: Option<&Reading>,
+    ) -> Vec<Finding> {
+        for lost in self.records.memory_losses() {
             let is_same = |it: &Finding| matches!(it, Finding::Lost(it) if it.model == lost.model);
-            if !verdict.findings.iter().any(is_same) {
-                verdict.findings.push(Finding::Lost(lost));
+            if !findings.iter().any(is_same) {
+                findings.push(Finding::Lost(lost));
             }
         }
         if self.host.layout().storage == Storage::Memory {
-            verdict.findings.push(Finding::InMemory);
+            findings.push(Finding::InMemory);
         }
-        self.retain_lost_data(&restart, &verdict.findings);
-        self.add_crash_findings(&restart, reading.as_ref(), &mut verdict.findings);
-        let findings = self
-            .records
-            .end_compared(binary, reading.clone(), verdict.findings);
-        self.watch_for_crashes(&restart, reading.as_ref());
+        self.retain_lost_data(restart, &findings);
+        self.add_crash_findings(restart, binary, reading, &mut findings);
+        findings
+    }
+
+    /// Ends the restart, follows the new process, and deletes the copies that have no more use.
+    async fn end_verified(
+        &mut self,
+        restart: &Restart,
+        binary: Digest,
+        reading: Option<Reading>,
+        findings: Vec<Finding>,
+    ) -> Result<Vec<Finding>, DataError> {
+        let findings = self.records.end_compared(binary, reading.clone(), findings);
+        self.watch_for_crashes(restart, binary, reading.as_ref());
         // Stored before any copy is deleted, because the restart refers to them.
         self.store().await?;
         // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
-        // An outdated `--back-up-data` copy is also deleted by `retire_whole_copies`.
         if self.host.layout().storage == Storage::Directory {
-            let _ = self.expire_unusable(&restart, binary).await;
+            let _ = self.expire_unusable(restart, binary).await;
         }
         Ok(findings)
-    }
-
-    /// Returns what keeps the node out of rotation after a failed import.
-    fn not_imported(&self, restart: &Restart, why: DataError) -> Result<Vec<Loss>, DataError> {
-        let total = self.records.carry().export().secrets;
-        let mut models = self.host.layout().in_memory;
-        models.retain(|model| total > 0 && !restart.accepted().contains(model));
-        if why.is_interruption() || why.is_login() && !models.is_empty() {
-            return Err(why);
-        }
-        Ok(Loss::of_each(&models, &Amount::NotServed { total, why }))
     }
 
     /// Keeps the origin's copy if it holds records that the node now serves without.
@@ -171,13 +267,4 @@ impl<H: DataHost> Step<'_, H> {
             }
         }
     }
-}
-
-/// Forgets the losses that `verify` returned, once the ledger has them.
-pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), DataError> {
-    let mut records = host.load().await?;
-    if !records.confirm_reported() {
-        return Ok(());
-    }
-    host.store(&records).await
 }

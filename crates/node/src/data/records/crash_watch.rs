@@ -1,47 +1,85 @@
-//! What a verified node held, kept until its plan has ended (R24).
+//! The record of the database's current run: which process it is, and what it last held (R24, R31).
 //!
 //! Aegis rewrites its files in place, and starts healthy on an empty one. After a crash, neither the
 //! files nor the next process show what the node should hold, so the host compares them with this record.
+//!
+//! ```text
+//! a restart is verified, or       the run exits:          the next run is counted
+//! the host first sees the run     the files are checked   and compared with `held`
+//!            |                            |                          |
+//!            +------> following --------->+------> comparison due -->+--> following
+//! ```
 
 use std::collections::BTreeSet;
 
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::carry::Run;
-use aegis_updates_model::data::{CopyId, Finding, LossCause, LostData, Reading};
+use aegis_updates_model::data::{
+    CopyId, CopyInfo, ExitFiles, Finding, LossCause, LostData, Reading,
+};
 use serde::{Deserialize, Serialize};
 
 use super::Records;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrashWatch {
-    /// The copy that the restart made.
+    /// The copy that the last planned restart made.
     copy: Option<CopyId>,
     /// The models that have records in that copy.
     in_copy: BTreeSet<String>,
-    /// No rollback can use that copy, so it ends with the watch.
+    /// No rollback can use that copy, so it stays only until the restart's plan has ended.
     is_copy_unusable: bool,
-    /// The stored models at the last comparison, without those whose loss was found since.
+    /// That plan has ended and left the node healthy, or there was none.
+    #[serde(default)]
+    has_plan_ended: bool,
+    /// The last reading of the stored models. It is empty until a run has been counted.
     held: Reading,
     held_at_unix_ms: u64,
-    /// The process that was counted then. `None` from its exit until the next comparison.
+    /// The run that was counted then. `None` from its exit until the next run is counted.
     run: Option<Run>,
+    /// That run's binary, if it is known.
+    #[serde(default)]
+    binary: Option<Digest>,
+    /// A run has exited outside a planned restart. In a plan this stays set, to be reported only once.
     has_crashed: bool,
-    /// The findings that have not reached the ledger yet.
-    findings: Vec<Finding>,
+    /// What the files have shown since the exit.
+    #[serde(default, skip_serializing_if = "ExitFiles::is_empty")]
+    files: ExitFiles,
+}
+
+/// What one run held.
+pub(crate) struct RunReading {
+    pub run: Run,
+    pub binary: Digest,
+    pub held: Reading,
+    /// When the count began.
+    pub unix_ms: u64,
 }
 
 impl CrashWatch {
-    pub(crate) fn new(held: Reading, copy: Option<CopyId>, run: Run, unix_ms: u64) -> Self {
-        let mut in_copy = BTreeSet::from_iter(held.models.keys().cloned());
-        in_copy.retain(|model| held.has_records(model));
+    /// Follows a run that a planned restart has verified. That restart has made `copy`.
+    pub(crate) fn after_restart(reading: RunReading, copy: Option<CopyId>) -> Self {
+        let models = reading.held.models.keys();
+        let in_copy = models.filter(|model| reading.held.has_records(model));
         Self {
             copy,
-            in_copy,
+            in_copy: in_copy.cloned().collect(),
             is_copy_unusable: false,
-            held,
-            held_at_unix_ms: unix_ms,
-            run: Some(run),
+            has_plan_ended: false,
+            held: reading.held,
+            held_at_unix_ms: reading.unix_ms,
+            run: Some(reading.run),
+            binary: Some(reading.binary),
             has_crashed: false,
-            findings: Vec::new(),
+            files: ExitFiles::default(),
+        }
+    }
+
+    /// Follows a run that no plan has started.
+    pub(crate) fn outside_plan(reading: RunReading) -> Self {
+        Self {
+            has_plan_ended: true,
+            ..Self::after_restart(reading, None)
         }
     }
 
@@ -49,8 +87,17 @@ impl CrashWatch {
         self.run
     }
 
-    pub const fn findings(&self) -> &[Finding] {
-        self.findings.as_slice()
+    /// Whether the run has exited, and its successor has not been counted yet.
+    pub(crate) const fn is_comparison_due(&self) -> bool {
+        self.run.is_none()
+    }
+
+    pub const fn has_plan_ended(&self) -> bool {
+        self.has_plan_ended
+    }
+
+    pub(crate) const fn binary(&self) -> Option<Digest> {
+        self.binary
     }
 
     pub(crate) const fn copy(&self) -> Option<&CopyId> {
@@ -69,14 +116,8 @@ impl CrashWatch {
         self.has_crashed
     }
 
-    /// Makes a comparison due, and returns the copy to keep.
-    pub(super) fn record_exit(&mut self) -> Option<CopyId> {
-        if !self.has_crashed {
-            self.findings.push(Finding::UnsavedExit);
-        }
-        self.has_crashed = true;
-        self.run = None;
-        self.copy.clone()
+    pub(crate) const fn files(&self) -> &ExitFiles {
+        &self.files
     }
 }
 
@@ -89,13 +130,16 @@ impl Records {
         self.crash_watch = watch;
     }
 
-    /// Ends the watch, and returns its copy if that now has no use.
-    pub(crate) fn end_crash_watch(&mut self) -> Option<CopyId> {
-        let watch = self.crash_watch.take()?;
-        watch.copy.filter(|_| watch.is_copy_unusable)
+    /// Records that the restart's plan has ended, and returns its copy if that now has no use.
+    pub(crate) fn record_plan_end(&mut self) -> Option<CopyId> {
+        let watch = self.crash_watch.as_mut()?;
+        watch.has_plan_ended = true;
+        watch.has_crashed = false;
+        let is_unusable = std::mem::take(&mut watch.is_copy_unusable);
+        watch.copy.clone().filter(|_| is_unusable)
     }
 
-    /// Keeps a copy that no rollback can use until the watch ends. Returns false for any other copy
+    /// Keeps a copy that no rollback can use until the plan ends. Returns false for any other copy
     /// than the watch's own.
     pub(crate) fn keep_while_watching(&mut self, copy: &CopyId) -> bool {
         let watch = self.crash_watch.as_mut();
@@ -106,52 +150,72 @@ impl Records {
         true
     }
 
-    /// Records that an exit has left a file of each model empty or cut off.
-    pub(crate) fn record_torn(&mut self, mut models: BTreeSet<String>) {
-        let Some(watch) = &mut self.crash_watch else {
-            return;
-        };
-        models.retain(|model| watch.held.models.contains_key(model));
-        watch.held = watch.held.only(|model| !models.contains(model));
-        let lost = |model: &String| Finding::Lost(LostData::new(model, None, LossCause::Restart));
-        self.record_crash_findings(models.iter().map(lost).collect());
+    /// Stops offering the restart's copy, unless it is among the `existing` ones.
+    pub(crate) fn forget_watched_copy_unless_in(&mut self, existing: &[CopyInfo]) {
+        if let Some(watch) = &mut self.crash_watch {
+            let exists = |id: &CopyId| existing.iter().any(|copy| copy.id == *id);
+            watch.copy.take_if(|id| !exists(id));
+        }
     }
 
-    /// Records findings for the ledger. After a loss, the copy stays until an operator deletes it.
-    pub(crate) fn record_crash_findings(&mut self, findings: Vec<Finding>) {
+    /// Records that the followed run has exited, which makes a comparison due.
+    ///
+    /// In a plan, this also renews the copy's seven days. Afterwards it does not, because a nightly
+    /// restart would keep the copy for good.
+    pub(super) fn record_run_exit(&mut self, unix_ms: u64) {
         let Some(watch) = &mut self.crash_watch else {
             return;
         };
+        let is_first_exit = !watch.has_crashed;
+        watch.has_crashed = true;
+        watch.run = None;
+        if watch.has_plan_ended {
+            return;
+        }
+        if let Some(copy) = watch.copy.clone() {
+            self.keep_for_crash(&copy, unix_ms);
+        }
+        if is_first_exit {
+            self.outbox.add_findings(vec![Finding::UnsavedExit]);
+        }
+    }
+
+    /// Records an inspection of the files, and the loss of each model that is newly found torn.
+    pub(crate) fn record_exit_files(&mut self, files: ExitFiles) {
+        let Some(watch) = &mut self.crash_watch else {
+            return;
+        };
+        let lost = |model: &String| Finding::Lost(LostData::new(model, None, LossCause::Restart));
+        let losses = files.torn.difference(&watch.files.torn).map(lost).collect();
+        watch.files.extend(files);
+        self.record_crash_findings(losses);
+    }
+
+    /// Puts findings in the outbox. If the copy has the records of a lost model, it is offered for a
+    /// restore, and stays until an operator deletes it.
+    pub(crate) fn record_crash_findings(&mut self, findings: Vec<Finding>) {
         for finding in &findings {
-            if let (Finding::Lost(lost), Some(copy)) = (finding, &watch.copy)
+            if let Finding::Lost(lost) = finding
+                && let Some(watch) = &self.crash_watch
+                && let Some(copy) = &watch.copy
                 && watch.in_copy.contains(&lost.model)
             {
                 self.retained.insert(copy.clone(), None);
                 self.restorable.insert(lost.model.clone(), copy.clone());
             }
         }
-        watch.findings.extend(findings);
+        self.outbox.add_findings(findings);
     }
 
-    /// Records what `run` held in the comparison that began at `unix_ms`.
-    pub(crate) fn record_held(&mut self, held: Reading, run: Run, unix_ms: u64) {
+    /// Follows a run from this reading on.
+    pub(crate) fn record_run_reading(&mut self, reading: RunReading) {
         if let Some(watch) = &mut self.crash_watch {
-            watch.held = held;
-            watch.held_at_unix_ms = unix_ms;
-            watch.run = Some(run);
-        }
-    }
-
-    /// Returns the findings that have not reached the ledger yet, and forgets them.
-    pub(crate) fn take_crash_findings(&mut self) -> Vec<Finding> {
-        let watch = self.crash_watch.as_mut();
-        watch.map_or_else(Vec::new, |it| std::mem::take(&mut it.findings))
-    }
-
-    /// Forgets findings that have reached the ledger.
-    pub(crate) fn confirm_crash_findings(&mut self, reported: &[Finding]) {
-        if let Some(watch) = &mut self.crash_watch {
-            watch.findings.retain(|it| !reported.contains(it));
+            watch.held = reading.held;
+            watch.held_at_unix_ms = reading.unix_ms;
+            watch.run = Some(reading.run);
+            watch.binary = Some(reading.binary);
+            watch.has_crashed &= !watch.has_plan_ended;
+            watch.files = ExitFiles::default();
         }
     }
 

@@ -5,6 +5,7 @@
 //! keeps the copies from being deleted.
 
 mod crash_watch;
+mod outbox;
 mod replacement;
 mod restart;
 mod retention;
@@ -16,6 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::crash_watch::CrashWatch;
+pub(crate) use self::crash_watch::RunReading;
+pub use self::outbox::Delivery;
+use self::outbox::Outbox;
 use self::replacement::Replacement;
 pub(super) use self::replacement::{ModelFiles, newly_skipped};
 pub(crate) use self::restart::Pending;
@@ -63,7 +67,7 @@ pub struct Records {
     /// For how long the daemon has run since each copy began to age. See `Records::add_age`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     copy_ages_ms: BTreeMap<CopyId, u64>,
-    /// What the verified node held, until its plan has ended.
+    /// The current run, and what it last held.
     #[serde(skip_serializing_if = "Option::is_none")]
     crash_watch: Option<CrashWatch>,
     /// The copies that precede a crash, each with the time of the latest one.
@@ -75,6 +79,9 @@ pub struct Records {
     /// What is known about a binary that was installed outside a plan.
     #[serde(skip_serializing_if = "Replacement::is_empty")]
     replacement: Replacement,
+    /// What the checks between restarts have found, and the ledger does not have yet.
+    #[serde(skip_serializing_if = "Outbox::is_empty")]
+    outbox: Outbox,
 }
 
 impl Records {

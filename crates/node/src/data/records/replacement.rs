@@ -25,8 +25,6 @@ pub(super) struct Replacement {
     /// preview makes the running binary the writer.
     reader: Option<Digest>,
     unread: Option<Unread>,
-    /// The losses that may not have reached the ledger yet.
-    overwritten: Vec<LostData>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,15 +59,11 @@ impl Records {
         self.replacement.reader.or(self.writer)
     }
 
-    /// Whether `procedure::check_replacement` has anything to examine.
-    pub fn needs_replacement_check(&self, running: Digest, installed: Digest) -> bool {
+    /// Whether the check of a replaced binary has anything to examine.
+    pub(crate) fn needs_replacement_check(&self, running: Digest, installed: Digest) -> bool {
         let is_unchanged = self.reader() == Some(running) && installed == running;
         let has_finding = self.replacement.unread.is_some();
         self.restart.is_none() && !self.is_uncountable && (!is_unchanged || has_finding)
-    }
-
-    pub fn overwritten(&self) -> &[LostData] {
-        &self.replacement.overwritten
     }
 
     pub(super) fn unreadable(&self) -> Option<UnreadableData> {
@@ -132,7 +126,7 @@ impl Records {
             };
             if unread.binary == binary && !files.is_subset(&skipped) {
                 let loss = LostData::new(model, None, cause);
-                self.replacement.overwritten.push(loss);
+                self.outbox.add_overwritten(loss);
             }
             files.retain(|file| skipped.contains(file));
         }
@@ -156,11 +150,6 @@ impl Records {
         } else if is_accepted || ended.origin().binary != binary {
             replacement.reader = None;
         }
-    }
-
-    pub(crate) fn confirm_overwritten(&mut self, reported: &[LostData]) {
-        let overwritten = &mut self.replacement.overwritten;
-        overwritten.retain(|loss| !reported.contains(loss));
     }
 }
 

@@ -75,7 +75,8 @@ impl Records {
         let serves_rollback = copy.kind != CopyKind::Converted
             && copy.kind != CopyKind::Replaced
             && task.is_some_and(|it| it.is_rollback && copy.binary == Some(it.target));
-        let is_watched = self.crash_watch().and_then(CrashWatch::copy) == Some(&copy.id);
+        let watch = self.crash_watch().filter(|it| !it.has_plan_ended());
+        let is_watched = watch.and_then(CrashWatch::copy) == Some(&copy.id);
         let is_in_use = serves_rollback || is_watched || self.needs(&copy.id);
         is_expendable && !is_in_use && !self.is_protected(&copy.id) && !self.is_held(copy)
     }

@@ -10,8 +10,8 @@ use aegis_updates_model::data::{
 };
 use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
+use super::Records;
 use super::restart::{Attempts, LiveFiles, Origin, Pending, Restart, Started};
-use super::{CrashWatch, Records};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RestoresEnd {
@@ -136,9 +136,7 @@ impl Records {
         if let Ok(attempts) = self.attempts_mut() {
             attempts.has_unsaved_exit = true;
         }
-        if let Some(copy) = self.crash_watch.as_mut().and_then(CrashWatch::record_exit) {
-            self.keep_for_crash(&copy, unix_ms);
-        }
+        self.record_run_exit(unix_ms);
     }
 
     /// Records what happens once the database has stopped. A recovery without a plan has made no

@@ -4,13 +4,16 @@
 use std::collections::BTreeSet;
 
 use aegis_updates_model::data::OTHER_FILES;
+use aegis_updates_model::data::carry::Run;
 use aegis_updates_model::data::copy::CopyKind;
 use aegis_updates_model::data::reading::{Amount, Loss};
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
+use aegis_updates_node::data::carry_step::{CarryFacts, PlanActivity};
+use aegis_updates_node::data::follow_up::{Binaries, Facts, FollowUp, due_steps};
 use aegis_updates_node::data::host::DataHost;
 use aegis_updates_node::data::procedure::{self, Prepared};
-use aegis_updates_node::data::records::CrashWatch;
+use aegis_updates_node::data::records::{CrashWatch, Delivery};
 use aegis_updates_node::host_machine::DataOutcome;
 
 use super::database::{CONVERTED_MODEL, OPAQUE_FILE, SERIES};
@@ -79,8 +82,7 @@ impl ModelHost<'_> {
         let data = &mut self.host.data;
         data.step = StepFacts::default();
         let has_started = data.records.has_started();
-        let after_crash = data.records.crash_watch().map(CrashWatch::findings);
-        let earlier = [data.records.unreported(), after_crash.unwrap_or_default()].concat();
+        let earlier = [data.records.unreported(), data.records.crash_findings()].concat();
         let result = complete(procedure::verify(self));
         let data = &mut self.host.data;
         if let Ok(findings) = &result
@@ -107,27 +109,62 @@ impl ModelHost<'_> {
         result
     }
 
-    /// Runs the daemon's check for a crash, if it has anything to do.
-    pub fn check_after_crash(&mut self, is_needed: bool) -> Vec<Finding> {
-        let Some(watch) = self.host.data.records.crash_watch() else {
-            return Vec::new();
-        };
-        let earlier = watch.findings().to_vec();
-        let is_followed = watch.run().is_some() && watch.run() == self.run();
-        if is_followed && is_needed && earlier.is_empty() {
-            return Vec::new();
+    /// Runs the steps that are due between restarts, and returns what the daemon then reports.
+    pub fn follow_up(&mut self, facts: &Facts) -> Delivery {
+        for step in due_steps(&self.host.data.records, facts) {
+            // A daemon counts an idle database only every few minutes.
+            if step == FollowUp::RefreshReading && !self.random.percent(1) {
+                continue;
+            }
+            self.host.data.step = StepFacts::default();
+            // The next pass repeats a step that fails.
+            let _ = complete(procedure::follow_up(self, step));
         }
-        self.host.data.step = StepFacts::default();
-        let findings = complete(procedure::check_after_crash(self, is_needed));
-        let findings = findings
-            .ok()
-            .filter(|_| !self.is_killed)
-            .unwrap_or_default();
+        if self.is_killed {
+            return Delivery::default();
+        }
+        let data = &mut self.host.data;
+        let delivery = data.records.delivery(facts.plan == PlanActivity::Idle);
         // Clients may write between the count and the report, so only `late_failures` judges these.
-        let lost = DataOutcome::from_findings(&findings).lost.into_iter();
-        let reported = &mut self.host.data.promises.reported;
-        reported.extend(lost.map(|it| it.model));
-        findings
+        let lost = DataOutcome::from_findings(&delivery.findings).lost;
+        data.promises
+            .reported
+            .extend(lost.into_iter().map(|it| it.model));
+        delivery
+    }
+
+    /// Returns what a daemon knows about its database. Only a periodic pass looks at the secrets
+    /// and the installed binary.
+    pub fn facts(&self, plan: PlanActivity, is_node_failing: bool, is_periodic: bool) -> Facts {
+        let data = &self.host.data;
+        let is_running = |run: Run| self.run().is_some_and(|it| it.is_same_as(run));
+        let carry = data.records.carry();
+        let carry_facts = CarryFacts {
+            plan,
+            is_node_failing,
+            is_export_from_stop: false,
+            is_stop_pending: false,
+            is_holder_running: carry.holder().is_some_and(|it| is_running(it.run())),
+            has_export_file: !data.export.is_empty(),
+            has_vault_changed: carry.has_changed(data.vault_written_at),
+        };
+        let follows_secrets = is_periodic && self.config.uses_vault && data.records.is_checked();
+        let is_healthy = self.host.is_healthy(self.now_ms);
+        let running = self.host.model.running_digest();
+        let followed = data.records.crash_watch().and_then(CrashWatch::run);
+        Facts {
+            plan,
+            is_node_failing,
+            is_run_alive: followed.is_some_and(is_running),
+            knows_files: true,
+            serving: running
+                .filter(|_| is_periodic && is_healthy)
+                .map(|running| Binaries {
+                    running,
+                    installed: self.host.model.installed,
+                }),
+            carry: follows_secrets.then_some(carry_facts),
+        }
     }
 
     /// A refusal names only losses that a restart by hand would have too.

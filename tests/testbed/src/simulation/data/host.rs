@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::ExitFiles;
 use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_model::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_model::data::error::DataError;
@@ -363,9 +364,23 @@ impl DataHost for ModelHost<'_> {
         self.host.data.saved_at_ms >= Some(unix_ms)
     }
 
-    async fn torn_models(&mut self, _: Range<u64>) -> Result<BTreeSet<String>, DataError> {
+    async fn exit_files(&mut self, _: Range<u64>) -> Result<ExitFiles, DataError> {
         self.operate()?;
-        Ok(names(&Vec::from_iter(self.host.data.torn.iter().copied())))
+        let data = &self.host.data;
+        let mut files = ExitFiles::default();
+        for model in STORED_MODELS {
+            let group = match (data.torn.contains(model), data.ever_torn.contains(model)) {
+                (true, _) => &mut files.torn,
+                (false, true) => &mut files.rewritten,
+                (false, false) => &mut files.written,
+            };
+            group.insert(model.to_owned());
+        }
+        Ok(files)
+    }
+
+    fn has_crashed(&self) -> bool {
+        !self.host.crashes.is_empty()
     }
 
     async fn has_secrets(&mut self) -> Result<bool, DataError> {

@@ -7,8 +7,7 @@ use aegis_updates_model::data::copy::CopyId;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::plans::data_policy::DataPolicy;
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_node::data::carry_step::{CarryFacts, CarryStep, PlanActivity, next_carry_step};
-use aegis_updates_node::data::host::DataHost as _;
+use aegis_updates_node::data::carry_step::PlanActivity;
 use aegis_updates_node::data::procedure::{self, Prepared, Purpose};
 use aegis_updates_node::host_machine::{
     DataCopy, DataEffect, DataOutcome, Effect, Failure, Input, LaunchConfig, Protection,
@@ -212,10 +211,8 @@ impl World {
                 }
             });
             if is_polled {
-                self.check_after_crash(id);
-            }
-            if is_polled && self.actor_random.percent(5) {
-                self.catch_up(id);
+                let is_periodic = self.actor_random.percent(5);
+                self.follow_up(id, is_periodic);
             }
             if self.in_fault_phase() && self.actor_random.next() % 60_000 < self.config.fault_rate {
                 self.inject_data_fault(id);
@@ -223,80 +220,33 @@ impl World {
         }
     }
 
-    /// Whether the host watches for crashes.
-    fn needs_crash_protection(&self, id: MemberId) -> bool {
+    /// Runs one pass of the daemon's task that follows the database's runs.
+    pub fn follow_up(&mut self, id: MemberId, is_periodic: bool) {
         let member = self.member(id);
-        let machine = member.agent.machine.as_ref();
-        member.state.active_plan().is_some() || machine.is_none_or(|it| it.is_failing())
-    }
-
-    /// Runs the daemon's check of the files after a crash.
-    fn check_after_crash(&mut self, id: MemberId) {
         // The step of the data checks that is running holds their lock.
-        let running = self.member(id).agent.running.as_ref();
+        let running = member.agent.running.as_ref();
         if running.is_some_and(|it| matches!(it.effect, Effect::Data(_))) || !self.is_awake(id) {
             return;
         }
-        let is_needed = self.needs_crash_protection(id);
-        let findings = self.with_data(id, |it| it.check_after_crash(is_needed));
-        let Some(findings) = findings.filter(|it| !it.is_empty()) else {
-            return;
-        };
-        let outcome = DataOutcome::from_findings(&findings);
-        self.send_input(id, Input::CrashChecked(outcome));
-        if self.is_awake(id) {
-            self.with_data(id, |it| {
-                complete(procedure::confirm_crash_findings(it, &findings))
-            });
-        }
-    }
-
-    /// Runs the daemon's check for an unplanned restart.
-    pub fn catch_up(&mut self, id: MemberId) {
-        let member = self.member(id);
         let intent = member.state.nodes.get(&member.name);
         let intent = intent.and_then(|node| node.intent.as_ref());
         let plan = PlanActivity::of(member.state.active_plan().is_some(), intent);
         let machine = member.agent.machine.as_ref();
         let is_node_failing = machine.is_none_or(|it| it.is_failing());
-        let losses = self.with_data(id, |model| {
-            let data = &model.host.data;
-            let carry = data.records.carry_between_restarts();
-            let is_watched = model.config.uses_vault && data.records.is_checked();
-            let Some(carry) = carry.filter(|_| is_watched) else {
-                return Vec::new();
-            };
-            let runs = carry.holder().map(|it| it.run()).zip(model.run());
-            let facts = CarryFacts {
-                plan,
-                is_node_failing,
-                is_export_from_stop: false,
-                is_stop_pending: false,
-                is_holder_running: runs.is_some_and(|(holder, run)| holder.is_same_as(run)),
-                has_export_file: !data.export.is_empty(),
-                has_vault_changed: carry.has_changed(data.vault_written_at),
-            };
-            // The next pass repeats a step that fails.
-            let _ = match next_carry_step(carry, &facts) {
-                CarryStep::Wait | CarryStep::Watch => Ok(()),
-                CarryStep::Import if !model.host.is_healthy(model.now_ms) => Ok(()),
-                CarryStep::RenewExport => complete(procedure::export_for_reboot(model)).map(drop),
-                CarryStep::Recover
-                | CarryStep::Import
-                | CarryStep::DropExport
-                | CarryStep::RecordVault => {
-                    complete(procedure::catch_up(model, facts.needs_export()))
-                }
-            };
-            let mut losses = procedure::lost_in_crash(&model.host.data.records);
-            losses.retain(|_| !model.is_killed);
-            losses
+        let delivery = self.with_data(id, |it| {
+            let facts = it.facts(plan, is_node_failing, is_periodic);
+            it.follow_up(&facts)
         });
-        for lost in losses.unwrap_or_default() {
-            self.send_input(id, Input::DataLost(lost));
-            if self.is_awake(id) {
-                self.with_data(id, |it| complete(procedure::confirm_crash_reported(it)));
-            }
+        let Some(delivery) = delivery.filter(|it| !it.is_empty()) else {
+            return;
+        };
+        for input in Input::of_delivery(delivery.clone()) {
+            self.send_input(id, input);
+        }
+        if self.is_awake(id) {
+            self.with_data(id, |it| {
+                complete(procedure::confirm_delivery(it, &delivery))
+            });
         }
     }
 

@@ -1,17 +1,16 @@
 //! Reads from Aegis's files how its last process has exited: whether it completed a save, and whether
 //! it was cut off while it rewrote a file.
 
-use std::collections::BTreeSet;
 use std::fs::Metadata;
-use std::ops::Range;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use aegis_updates_host_os::files::{Error, io_context};
+use aegis_updates_model::data::ModelFile;
 
 use super::super::count::models::{DOCUMENTS, KEYS, SERIES, SQL};
 use super::series::SERIES_FILE;
-use super::settled::{Extent, read_extent, version};
+use super::settled::{Extent, read_extent};
 use super::{ACCOUNT_MODELS, Json, collection_file, data_files, json_files};
 use crate::copies::DataDir;
 
@@ -26,47 +25,47 @@ pub fn has_saved_since<E>(
     Ok(last_ms >= Some(unix_ms) && last_ms >= first_ms)
 }
 
-/// Returns the models with a file that was last written in this period, and is empty or cut off.
-/// The period must end before the start of any process that runs now. Blocking.
-pub fn torn_models(data: &DataDir, unix_ms: &Range<u64>) -> Result<BTreeSet<String>, Error> {
+/// Describes each file of the models, and the directories in which they create files. Blocking.
+pub fn model_files(data: &DataDir) -> Result<Vec<ModelFile>, Error> {
+    let mut names = Vec::new();
     let accounts = ACCOUNT_MODELS.map(|it| (it.name, it.file()));
-    let single = data_files().into_iter().chain(accounts);
-    let single = single.chain([(SERIES.name, SERIES_FILE)]);
-    let mut files = Vec::from_iter(single.map(|(model, name)| (model, name.to_owned())));
+    let directories = [DOCUMENTS, SQL].map(|it| (it.name, it.file()));
+    for (model, name) in data_files().into_iter().chain(accounts).chain(directories) {
+        names.push((model, name.to_owned()));
+    }
+    names.push((SERIES.name, SERIES_FILE.to_owned()));
     for name in json_files(data, DOCUMENTS.file())? {
-        files.push((DOCUMENTS.name, collection_file(&name)));
+        names.push((DOCUMENTS.name, collection_file(&name)));
     }
     for name in json_files(data, SQL.file())? {
-        files.push((SQL.name, format!("{}/{name}.json", SQL.file())));
+        names.push((SQL.name, format!("{}/{name}.json", SQL.file())));
     }
-    let mut torn = BTreeSet::new();
-    for (model, name) in files {
-        if is_torn(data, &name, unix_ms)? {
-            torn.insert(model.to_owned());
-        }
-    }
-    Ok(torn)
+    let describe = |(model, name): &(&str, String)| describe(data, model, name).transpose();
+    names.iter().filter_map(describe).collect()
 }
 
 /// A compressed file that is cut off is not recognized here. The next count finds that it yields nothing.
-fn is_torn(data: &DataDir, name: &str, unix_ms: &Range<u64>) -> Result<bool, Error> {
+fn describe(data: &DataDir, model: &str, name: &str) -> Result<Option<ModelFile>, Error> {
     let entry = Path::new(name);
-    let Some(bytes) = data
-        .inspect(entry)?
-        .filter(Metadata::is_file)
-        .map(|it| it.len())
-    else {
-        return Ok(false);
+    let Some(metadata) = data.inspect(entry)? else {
+        return Ok(None);
     };
+    let model_file = |written_unix_ms, is_torn| ModelFile {
+        model: model.to_owned(),
+        written_unix_ms,
+        is_torn,
+    };
+    if metadata.is_dir() {
+        return Ok(modified_unix_ms(&metadata).map(|unix_ms| model_file(unix_ms, false)));
+    }
     let failed = |error| io_context("read", &data.path().join(entry))(error);
     let file = data.open_file(entry)?;
-    let ends = read_extent(&file, Extent::Ends, bytes).map_err(failed)?;
+    let ends = read_extent(&file, Extent::Ends, metadata.len()).map_err(failed)?;
     let is_json = name.ends_with(".json") && matches!(ends.first(), Some(b'[' | b'{'));
-    let is_cut_off = bytes == 0 || is_json && Json::of(&ends).is_none();
+    let is_cut_off = metadata.len() == 0 || (is_json && Json::of(&ends).is_none());
     // The time is read last, so that it shows a write of the next process during this read.
-    let (_, modified) = version(&file).map_err(failed)?;
-    let modified_ms = u64::try_from(modified.as_millis());
-    Ok(is_cut_off && modified_ms.is_ok_and(|it| unix_ms.contains(&it)))
+    let metadata = file.metadata().map_err(failed)?;
+    Ok(modified_unix_ms(&metadata).map(|unix_ms| model_file(unix_ms, is_cut_off)))
 }
 
 fn modified_unix_ms(metadata: &Metadata) -> Option<u64> {
@@ -76,10 +75,27 @@ fn modified_unix_ms(metadata: &Metadata) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::fs::{self, File};
     use std::time::Duration;
 
+    use aegis_updates_model::data::ExitFiles;
+
     use super::*;
+
+    fn exit_files(data: &DataDir) -> ExitFiles {
+        ExitFiles::of(model_files(data).unwrap(), &(1_000..2_000))
+    }
+
+    #[test]
+    fn valid_file_is_attributed_to_the_run_that_wrote_it() {
+        for (unix_ms, expected) in [(500, (0, 0)), (1_500, (1, 0)), (2_500, (0, 1))] {
+            let directory = tempfile::tempdir().unwrap();
+            write(directory.path(), KEYS.file(), b"[]", unix_ms);
+            let files = exit_files(&DataDir::open(directory.path(), None).unwrap());
+            assert_eq!((files.written.len(), files.rewritten.len()), expected);
+        }
+    }
 
     fn write(directory: &Path, name: &str, text: &[u8], unix_ms: u64) {
         let path = directory.join(name);
@@ -119,7 +135,7 @@ mod tests {
             std::thread::scope(|scope| {
                 let writer = scope.spawn(|| fs::write(&path, "[]").unwrap());
                 while !writer.is_finished() {
-                    assert!(!is_torn(&data, KEYS.file(), &(1_000..2_000)).unwrap());
+                    assert!(exit_files(&data).torn.is_empty());
                 }
             });
         }
@@ -142,7 +158,7 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             write(directory.path(), name, text, unix_ms);
             let data = DataDir::open(directory.path(), None).unwrap();
-            let torn = torn_models(&data, &(1_000..2_000)).unwrap();
+            let torn = exit_files(&data).torn;
             let expected = BTreeSet::from_iter(expected.map(str::to_owned));
             assert_eq!(torn, expected, "{name} at {unix_ms}");
         }

@@ -1,14 +1,16 @@
-//! Follows the database's process between planned restarts. Each pass gathers the facts, asks
-//! `next_carry_step`, and carries out that one step.
+//! The part of the `RunMonitor` that concerns the secrets. It gathers the facts for `next_carry_step`,
+//! and adds to each step what only a real host needs: the stop unit, the secrets' names and the pacing.
+//!
+//! The *holder* is the process whose exit loses the secrets. The *stop unit* exports them when systemd
+//! stops that process.
 
 use std::time::Duration;
 
-use aegis_updates_host_database::aegis::VAULT_MODEL;
 use aegis_updates_host_os::ProcessIdentity;
 use aegis_updates_model::data::carry::Carry;
 use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::status::LostData;
-use aegis_updates_node::data::carry_step::{CarryFacts, CarryStep, PlanActivity, next_carry_step};
+use aegis_updates_node::data::carry_step::{CarryFacts, CarryStep, PlanActivity};
+use aegis_updates_node::data::follow_up::FollowUp;
 use aegis_updates_node::data::procedure;
 use tokio::time::{Instant, timeout};
 
@@ -29,7 +31,7 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// changing would otherwise be read without a pause while it serves clients.
 const RENEWAL_PAUSE_FACTOR: u32 = 2;
 
-pub(crate) struct SecretsMonitor<'a> {
+pub(crate) struct SecretsUpkeep<'a> {
     protector: &'a Protector,
     /// See `CarryFacts::is_export_from_stop`.
     is_export_from_stop: bool,
@@ -37,7 +39,7 @@ pub(crate) struct SecretsMonitor<'a> {
     holder: HolderWatch,
 }
 
-/// What the monitor has seen of one process.
+/// What the host has seen of one process.
 #[derive(Default)]
 struct HolderWatch {
     process: Option<ProcessIdentity>,
@@ -48,7 +50,7 @@ struct HolderWatch {
     volatile: VolatileWatch,
 }
 
-impl<'a> SecretsMonitor<'a> {
+impl<'a> SecretsUpkeep<'a> {
     pub(crate) fn new(protector: &'a Protector) -> Self {
         Self {
             protector,
@@ -58,53 +60,56 @@ impl<'a> SecretsMonitor<'a> {
         }
     }
 
-    /// Runs one pass. Returns what a restart outside a plan has lost, until `confirm_reported`.
-    pub(crate) async fn run_pass(&mut self) -> Result<Vec<LostData>, DataError> {
+    /// Returns the facts for the next step, or `None` if the host does not follow the secrets now.
+    pub(crate) async fn facts(&mut self, state: &State) -> Result<Option<CarryFacts>, DataError> {
         let site = &self.protector.site;
-        let state = self.protector.state_file.published();
-        let Some(state) = state.filter(|_| site.adapter.as_aegis().is_ok()) else {
-            return Ok(Vec::new());
-        };
-        if self.next_key_check <= Instant::now() {
-            self.next_key_check = Instant::now() + CHECK_INTERVAL;
-            self.protector.secrets.check_key().await;
+        if site.adapter.as_aegis().is_err() {
+            return Ok(None);
         }
         let Some(carry) = state.records.carry_between_restarts() else {
-            return Ok(Vec::new());
+            return Ok(None);
         };
         stop_export::discard_if_spared(&site.helper).await?;
         self.track(carry);
-        let facts = self.gather_facts(&state, carry).await?;
-        match next_carry_step(carry, &facts) {
-            CarryStep::Wait => Ok(Vec::new()),
-            CarryStep::Recover => self.catch_up().await,
-            CarryStep::Import => match self.protector.secrets.can_import().await {
-                true => self.catch_up().await,
-                false => self.postpone_import(carry).await.map(|()| Vec::new()),
-            },
-            CarryStep::RenewExport => {
-                match facts.plan {
-                    PlanActivity::DrainsNode => self.renew_export().await?,
-                    _ => self.renew_while_serving().await,
-                }
-                self.watch(&state).await.map(|()| Vec::new())
-            }
-            CarryStep::DropExport | CarryStep::RecordVault => {
-                self.watch(&state).await?;
-                self.catch_up().await
-            }
-            CarryStep::Watch => self.watch(&state).await.map(|()| Vec::new()),
+        self.gather_facts(state, carry).await.map(Some)
+    }
+
+    /// Checks at intervals that the host could still make and read an export.
+    pub(crate) async fn check_access(&mut self) {
+        let is_aegis = self.protector.site.adapter.as_aegis().is_ok();
+        if is_aegis && self.next_key_check <= Instant::now() {
+            self.next_key_check = Instant::now() + CHECK_INTERVAL;
+            self.protector.secrets.check_key().await;
         }
     }
 
-    /// Forgets the losses that have reached the ledger.
-    pub(crate) async fn confirm_reported(&self) -> Result<(), DataError> {
-        procedure::confirm_crash_reported(&mut Session::begin(self.protector).await?).await
+    /// Carries out the step that was chosen for `state`.
+    pub(crate) async fn run(&mut self, step: CarryStep, state: &State) -> Result<(), DataError> {
+        match step {
+            CarryStep::Wait => Ok(()),
+            CarryStep::Recover => self.catch_up(step).await,
+            CarryStep::Import => match self.protector.secrets.can_import().await {
+                true => self.catch_up(step).await,
+                false => self.postpone_import(state.records.carry()).await,
+            },
+            CarryStep::RenewExport => {
+                match self.protector.plan_activity() {
+                    PlanActivity::DrainsNode => self.renew_export().await?,
+                    _ => self.renew_while_serving().await,
+                }
+                self.watch(state).await
+            }
+            CarryStep::DropExport | CarryStep::RecordVault => {
+                self.watch(state).await?;
+                self.catch_up(step).await
+            }
+            CarryStep::Watch => self.watch(state).await,
+        }
     }
 
-    /// Brings the monitor's own state in line with the carry.
+    /// Brings this task's own state in line with the carry.
     fn track(&mut self, carry: &Carry) {
-        let is_cluster_unknown = self.plan_activity() == PlanActivity::Unknown;
+        let is_cluster_unknown = self.protector.plan_activity() == PlanActivity::Unknown;
         self.is_export_from_stop =
             is_cluster_unknown && (self.is_export_from_stop || carry.is_from_stop());
         let process = running_holder(carry);
@@ -116,16 +121,9 @@ impl<'a> SecretsMonitor<'a> {
         }
     }
 
-    fn plan_activity(&self) -> PlanActivity {
-        let Some(applied) = self.protector.site.link.applied() else {
-            return PlanActivity::Unknown;
-        };
-        PlanActivity::of(applied.is_plan_active, applied.intent.as_ref())
-    }
-
     async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, DataError> {
         let helper = &self.protector.site.helper;
-        let plan = self.plan_activity();
+        let plan = self.protector.plan_activity();
         // A crash before the first secret is recorded can go unreported.
         let seems_empty = carry.holder().is_some_and(|it| !it.has_stored_secrets());
         let may_renew = plan == PlanActivity::DrainsNode || !carry.export().is_empty();
@@ -156,10 +154,10 @@ impl<'a> SecretsMonitor<'a> {
         }
     }
 
-    /// Runs `procedure::catch_up`, unless a step of a plan is running.
-    async fn catch_up(&mut self) -> Result<Vec<LostData>, DataError> {
+    /// Runs a step that may import or delete the export, unless a step of a plan is running.
+    async fn catch_up(&mut self, step: CarryStep) -> Result<(), DataError> {
         let Some(mut session) = Session::try_begin(self.protector).await? else {
-            return Ok(Vec::new());
+            return Ok(());
         };
         session.state.observe_process().await?;
         let arming = self.arm_stop_unit(session.state.running()).await;
@@ -173,17 +171,11 @@ impl<'a> SecretsMonitor<'a> {
         self.track(carry);
         let facts = self.gather_facts(&session.state, carry).await?;
         // The export stays until the next stop is certain to make another.
-        let is_needed = facts.needs_export() || arming == Arming::Postponed;
-        let result = Box::pin(procedure::catch_up(&mut session, is_needed)).await;
+        let needs_export = facts.needs_export() || arming == Arming::Postponed;
+        let due = FollowUp::Carry { step, needs_export };
+        let result = Box::pin(procedure::follow_up(&mut session, due)).await;
         self.protector.secrets.record_import_result(&result);
-        let lost = procedure::lost_in_crash(&session.state.records);
-        if lost.iter().any(|it| it.model == VAULT_MODEL) {
-            Box::pin(names::record_lost(&self.protector.site)).await;
-        }
-        match result {
-            Err(why) if lost.is_empty() => Err(why),
-            _ => Ok(lost),
-        }
+        result
     }
 
     /// Runs `procedure::postpone_import`, unless it has nothing to do or a step of a plan is running.
@@ -201,11 +193,11 @@ impl<'a> SecretsMonitor<'a> {
         let Some(mut session) = Session::try_begin(self.protector).await? else {
             return Ok(());
         };
-        // A restart may have begun since this pass read the state. It makes its own export.
-        if session.state.records.carry_between_restarts().is_some() {
-            Box::pin(procedure::export_for_reboot(&mut session)).await?;
-        }
-        Ok(())
+        let due = FollowUp::Carry {
+            step: CarryStep::RenewExport,
+            needs_export: true,
+        };
+        Box::pin(procedure::follow_up(&mut session, due)).await
     }
 
     /// Renews the export without delaying a rollback for long, or loading the database continuously.
@@ -218,7 +210,7 @@ impl<'a> SecretsMonitor<'a> {
         }
         let renewed = timeout(RENEWAL_TIMEOUT, self.renew_export()).await;
         self.holder.next_renewal = Some(Instant::now() + began.elapsed() * RENEWAL_PAUSE_FACTOR);
-        // An error would also postpone the monitor's reaction to a crash.
+        // An error would also postpone the reaction to a crash.
         match renewed {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!(%why, "cannot renew the export of the secrets"),

@@ -1,0 +1,100 @@
+//! Chooses what a host does about its database's runs between planned restarts (R31).
+//!
+//! A *run* is one process of the database. The host asks `due_steps` every second, and as soon as a run
+//! exits. `procedure::follow_up` carries out each step. No step stops or starts the database.
+
+use aegis_updates_model::base::digest::Digest;
+
+use super::carry_step::{CarryFacts, CarryStep, PlanActivity, next_carry_step};
+use crate::data::records::Records;
+
+/// What the host knows without a request to the database or its process manager.
+#[derive(Debug, Clone, Copy)]
+pub struct Facts {
+    pub plan: PlanActivity,
+    /// A plan has left the node unhealthy.
+    pub is_node_failing: bool,
+    /// The run that `Records::crash_watch` follows has not exited.
+    pub is_run_alive: bool,
+    /// The host knows which files belong to which model. Without that, it follows a run only in a plan.
+    pub knows_files: bool,
+    /// `None` unless the last probe found a healthy database.
+    pub serving: Option<Binaries>,
+    /// `None` if the database holds nothing only in memory.
+    pub carry: Option<CarryFacts>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Binaries {
+    pub running: Digest,
+    pub installed: Digest,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FollowUp {
+    /// The run has exited. Check its files, and compare the next run with the last reading.
+    /// While `is_plan_open`, a count that fails for any reason is repeated.
+    CheckExit { is_plan_open: bool },
+    /// The plan that restarted the node has ended. Delete a copy that stayed only for that plan.
+    EndPlan { keeps_following: bool },
+    /// Begin to follow a run that no plan has verified.
+    BeginFollowing,
+    /// Count the run again, so that its exit is judged by a recent reading. The host repeats this rarely.
+    RefreshReading,
+    /// Export, import or record what the database holds only in memory.
+    Carry { step: CarryStep, needs_export: bool },
+    /// Check that a binary which was installed outside a plan reads the data.
+    CheckReplacement { installed: Digest },
+}
+
+/// Returns the steps that are due, the most urgent first. Each is independent of the others, so one
+/// that keeps failing delays none.
+pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
+    // A planned restart checks the data itself.
+    if records.restart().is_some() {
+        return Vec::new();
+    }
+    let (urgent, background) = match run_step(records, facts) {
+        Some(FollowUp::RefreshReading) => (None, Some(FollowUp::RefreshReading)),
+        step => (step, None),
+    };
+    let carry = carry_step(records, facts);
+    let replacement = replacement_step(records, facts);
+    [urgent, carry, replacement, background]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
+    let is_idle = facts.plan == PlanActivity::Idle && !facts.is_node_failing;
+    let is_idle_and_serving = is_idle && facts.serving.is_some();
+    let Some(watch) = records.crash_watch() else {
+        let may_begin = is_idle_and_serving && facts.knows_files && !records.is_uncountable();
+        return may_begin.then_some(FollowUp::BeginFollowing);
+    };
+    if !facts.is_run_alive {
+        let is_plan_open = !is_idle;
+        Some(FollowUp::CheckExit { is_plan_open })
+    } else if is_idle && !watch.has_plan_ended() {
+        let keeps_following = facts.knows_files;
+        Some(FollowUp::EndPlan { keeps_following })
+    } else {
+        is_idle_and_serving.then_some(FollowUp::RefreshReading)
+    }
+}
+
+fn carry_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
+    let carry = records.carry_between_restarts()?;
+    let facts = facts.carry?;
+    Some(FollowUp::Carry {
+        step: next_carry_step(carry, &facts),
+        needs_export: facts.needs_export(),
+    })
+}
+
+fn replacement_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
+    let Binaries { running, installed } = facts.serving?;
+    let is_due = facts.knows_files && records.needs_replacement_check(running, installed);
+    is_due.then_some(FollowUp::CheckReplacement { installed })
+}
