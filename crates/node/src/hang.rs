@@ -1,0 +1,226 @@
+//! Decides when an Aegis server hangs, and when a hung server that ignores its stop is killed (R31 in
+//! `docs/internals/invariants.md`).
+//!
+//! A kill in the middle of a save truncates files, so a database normally gets the whole stop timeout and
+//! is never killed (R25). A server that had stopped responding before its stop may never begin that save.
+//! Waiting for it would keep the node down for longer than a restart by hand.
+
+use aegis_updates_model::base::duration::Millis;
+
+use crate::host_machine::{HealthProbe, Process};
+
+/// The shortest wait before a kill. A large server stalls for up to 14 s while it saves.
+const WAIT_MIN: Millis = Millis::seconds(30);
+/// A rehearsal times the save on a copy, and the real one may have more data and a busier disk.
+const SAVE_FACTOR: u64 = 3;
+/// How long after the stop a server that keeps writing is killed, unless the stop timeout is longer.
+const WRITING_MAX: Millis = Millis::seconds(300);
+
+/// A period in which every health probe has found the same process, and has got no response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Silence {
+    pub process: Process,
+    /// When the first of these probes began, on the boot-time clock.
+    pub since_ms: u64,
+    /// When the latest one stopped waiting.
+    until_ms: u64,
+}
+
+impl Silence {
+    /// Returns the silence that `probe` begins or continues. A probe that could not inspect the process
+    /// is no evidence, so it ends the silence as a response does.
+    pub fn after(earlier: Option<Self>, probe: &HealthProbe) -> Option<Self> {
+        let process = probe.process?;
+        if probe.has_response || probe.reports_healthy || probe.process_error.is_some() {
+            return None;
+        }
+        let asked_ms = probe.at_ms.saturating_add(probe.inspected_ms);
+        let earlier = earlier.filter(|it| it.process.is_same_process(&process));
+        Some(Self {
+            process,
+            since_ms: earlier.map_or(asked_ms, |it| it.since_ms),
+            until_ms: asked_ms.saturating_add(probe.waited_ms),
+        })
+    }
+
+    pub const fn has_lasted(&self, period: Millis) -> bool {
+        self.until_ms.saturating_sub(self.since_ms) >= period.0
+    }
+
+    /// Whether the process counts as hung when it is stopped. `has_failed` is set if the node is being
+    /// rolled back for its health, which a daemon that has just started knows without a long silence.
+    pub const fn is_hang(&self, health_grace: Millis, has_failed: bool) -> bool {
+        has_failed || self.has_lasted(health_grace)
+    }
+}
+
+/// What determines how long a hung server gets after its stop.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KillTerms {
+    /// After how long the process manager would kill it in a restart by hand, or `None` if that is unknown.
+    pub manager_timeout: Option<Millis>,
+    /// The longest save that a rehearsal has timed, or zero.
+    pub longest_save: Millis,
+    /// The plan's stop timeout.
+    pub stop_timeout: Millis,
+}
+
+/// When the server last changed a file in its data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LastWrite {
+    Ago(Millis),
+    /// The server has no data directory.
+    Never,
+    /// The directory cannot be read, so the server may be saving.
+    Unknown,
+}
+
+impl KillTerms {
+    /// Returns how long the server gets after its stop, and again after each write.
+    pub fn wait(&self) -> Millis {
+        let manager_timeout = self.manager_timeout.unwrap_or(WRITING_MAX);
+        let slow_save = self.longest_save.0.saturating_mul(SAVE_FACTOR);
+        Millis(manager_timeout.0.max(WAIT_MIN.0).max(slow_save))
+    }
+
+    /// Whether to kill a server that has neither exited nor responded in the time `since_stop`.
+    pub fn is_kill_due(&self, since_stop: Millis, last_write: LastWrite) -> bool {
+        let wait = self.wait();
+        let may_be_saving = match last_write {
+            LastWrite::Ago(age) => age.0 < wait.0,
+            LastWrite::Never => false,
+            LastWrite::Unknown => true,
+        };
+        let writing_max = WRITING_MAX.0.max(self.stop_timeout.0);
+        since_stop.0 >= wait.0 && (!may_be_saving || since_stop.0 >= writing_max)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aegis_updates_model::fleet::observation::Database;
+
+    use super::*;
+    use crate::host_machine::ManagerStatus;
+
+    const GRACE: Millis = Millis::seconds(15);
+
+    fn terms(manager_seconds: Option<u64>, save_seconds: u64) -> KillTerms {
+        KillTerms {
+            manager_timeout: manager_seconds.map(Millis::seconds),
+            longest_save: Millis::seconds(save_seconds),
+            stop_timeout: Millis::seconds(300),
+        }
+    }
+
+    /// Returns the first second after the stop at which the kill is due, within an hour.
+    fn kill_second(terms: KillTerms, last_write: impl Fn(u64) -> LastWrite) -> Option<u64> {
+        (0..3_600).find(|second| terms.is_kill_due(Millis::seconds(*second), last_write(*second)))
+    }
+
+    /// Describes a server that writes until this second after its stop.
+    fn writes_until(end: u64) -> impl Fn(u64) -> LastWrite {
+        move |second| LastWrite::Ago(Millis::seconds(second.saturating_sub(end)))
+    }
+
+    #[test]
+    fn idle_server_gets_the_longest_of_the_three_times() {
+        for (manager, save, expected) in [
+            (Some(2), 1, 30),
+            (Some(90), 1, 90),
+            (Some(90), 40, 120),
+            (Some(600), 1, 600),
+            (None, 1, 300),
+        ] {
+            let second = kill_second(terms(manager, save), |_| LastWrite::Never);
+            assert_eq!(second, Some(expected), "{manager:?} {save}");
+        }
+    }
+
+    #[test]
+    fn manager_that_never_kills_prevents_the_kill() {
+        let terms = KillTerms {
+            manager_timeout: Some(Millis(u64::MAX)),
+            ..terms(None, 0)
+        };
+        assert_eq!(kill_second(terms, |_| LastWrite::Never), None);
+    }
+
+    #[test]
+    fn writes_extend_the_wait_up_to_five_minutes() {
+        let terms = terms(Some(2), 1);
+        let before_stop = |second| LastWrite::Ago(Millis::seconds(second + 20));
+        assert_eq!(kill_second(terms, before_stop), Some(30));
+        assert_eq!(kill_second(terms, writes_until(100)), Some(130));
+        assert_eq!(kill_second(terms, writes_until(3_600)), Some(300));
+        assert_eq!(kill_second(terms, |_| LastWrite::Unknown), Some(300));
+    }
+
+    #[test]
+    fn longer_stop_timeout_lets_a_server_write_for_longer() {
+        let terms = KillTerms {
+            stop_timeout: Millis::seconds(900),
+            ..terms(Some(2), 1)
+        };
+        assert_eq!(kill_second(terms, writes_until(3_600)), Some(900));
+        assert_eq!(kill_second(terms, writes_until(0)), Some(30));
+    }
+
+    /// Returns a probe of process `pid` that began at this second, and timed out two seconds later.
+    fn unanswered(pid: u32, second: u64) -> HealthProbe {
+        HealthProbe {
+            at_ms: second * 1_000,
+            inspected_ms: 0,
+            waited_ms: 2_000,
+            database: Database {
+                digest: None,
+                installed: None,
+                version: None,
+                healthy: false,
+                drained: false,
+            },
+            reports_healthy: false,
+            has_response: false,
+            is_access_refused: false,
+            process_error: None,
+            process: Some(Process {
+                pid,
+                start_time: 1,
+                supervised: true,
+            }),
+            detail: None,
+            serves_alone: false,
+            replication: None,
+            manager: ManagerStatus::default(),
+        }
+    }
+
+    fn is_hang(probes: &[HealthProbe], has_failed: bool) -> bool {
+        let silence = probes.iter().fold(None, Silence::after);
+        silence.is_some_and(|it| it.is_hang(GRACE, has_failed))
+    }
+
+    #[test]
+    fn silence_is_a_hang_after_the_grace_period_or_a_failure() {
+        assert!(is_hang(&[unanswered(7, 0), unanswered(7, 13)], false));
+        assert!(!is_hang(&[unanswered(7, 0), unanswered(7, 12)], false));
+        assert!(is_hang(&[unanswered(7, 0)], true));
+    }
+
+    #[test]
+    fn response_or_another_process_ends_the_silence() {
+        let responds = HealthProbe {
+            has_response: true,
+            ..unanswered(7, 5)
+        };
+        let unknown = HealthProbe {
+            process_error: Some("it listens on another port".to_owned()),
+            ..unanswered(7, 5)
+        };
+        assert!(!is_hang(&[unanswered(7, 0), responds.clone()], true));
+        for between in [responds, unknown, unanswered(8, 5)] {
+            let probes = [unanswered(7, 0), between, unanswered(7, 13)];
+            assert!(!is_hang(&probes, false), "{probes:?}");
+        }
+    }
+}
