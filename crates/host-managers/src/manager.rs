@@ -36,6 +36,12 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// immediately starts the binary that is now installed, unless `stays_down` is set.
     fn stop(&self, timeout: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>>;
 
+    /// Returns after how long the manager would kill the database in an operator's stop, whatever a plan
+    /// has raised that to. It is zero if the manager has no such setting, and `Duration::MAX` for "never".
+    fn own_stop_timeout(&self) -> BoxFuture<'_, Result<Duration, Error>> {
+        Box::pin(async { Ok(Duration::ZERO) })
+    }
+
     /// Stops the services that the manager would stop before the database, and waits for them.
     fn stop_dependents(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Ok(()) })

@@ -184,6 +184,10 @@ impl ProcessManager for ExternalManager {
         Box::pin(self.stop_and_wait(stop_timeout, stays_down))
     }
 
+    fn own_stop_timeout(&self) -> BoxFuture<'_, Result<Duration, Error>> {
+        self.backend.own_stop_timeout()
+    }
+
     /// Ignores the launch configuration, because the manager has its own.
     fn start(
         &self,

@@ -125,6 +125,11 @@ pub trait ServiceBackend: Send + Sync + 'static {
     /// Stops the database and keeps it stopped until `start`.
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>>;
 
+    /// See `ProcessManager::own_stop_timeout`.
+    fn own_stop_timeout(&self) -> BoxFuture<'_, Result<Duration, Error>> {
+        Box::pin(async { Ok(Duration::ZERO) })
+    }
+
     /// How long a wrapper may clean up after the database's exit, before `stop` signals it.
     fn cleanup_time(&self) -> Duration {
         Duration::ZERO

@@ -6,17 +6,25 @@
 //! can therefore carry a long timeout for the stop, and the operator's value in `env`. The next
 //! start of a stopped application removes that variable, which would override `--kill-timeout`.
 
+use std::time::Duration;
+
 use serde_json::Value;
 
 use super::as_number;
 
 pub(super) const KEY: &str = "kill_timeout";
+/// What PM2 uses if the setting is missing.
+pub(super) const DEFAULT: Duration = Duration::from_millis(1_600);
 /// The database may need this long to save its data.
 pub(super) const SAFE_MS: u64 = 300_000;
 
 /// Returns the value that the application's next process gets. Null selects PM2's default.
 pub(super) fn of(entry: &Value) -> &Value {
     entry["env"].get(KEY).unwrap_or(&entry[KEY])
+}
+
+pub(super) fn to_duration(value: &Value) -> Duration {
+    as_number(value).map_or(DEFAULT, Duration::from_millis)
 }
 
 /// Whether a plain stop could kill the database while it saves. PM2's default is 1.6 s.
@@ -48,6 +56,17 @@ mod tests {
 
     use super::*;
     use crate::service::pm2::migration::was_overwritten;
+
+    #[test]
+    fn operators_timeout_is_readable_while_it_is_raised() {
+        for (mut entry, ms) in [
+            (json!({"env": {}}), 1_600),
+            (json!({"env": {}, "kill_timeout": "45000"}), 45_000),
+        ] {
+            raise_for_stop(&mut entry);
+            assert_eq!(to_duration(of(&entry)), Duration::from_millis(ms));
+        }
+    }
 
     #[test]
     fn raised_timeout_is_undone_exactly() {

@@ -56,9 +56,9 @@ use crate::service::declared::Declared;
 /// In between, the process is checked through `/proc`.
 const STATUS_CACHE_TTL: Duration = Duration::from_secs(600);
 
-/// PM2's default `kill_timeout`. A shell that runs the database survives PM2's SIGINT, so after
-/// `pm2 stop` it has this long for its remaining commands.
-const CLEANUP_TIME: Duration = Duration::from_millis(1_600);
+/// A shell that runs the database survives PM2's SIGINT, so after `pm2 stop` it has this long for its
+/// remaining commands.
+const CLEANUP_TIME: Duration = kill_timeout::DEFAULT;
 
 /// What Node.js prints when it runs with `--jitless`.
 const JITLESS_WARNING: &str = "Warning: disabling flag";
@@ -404,6 +404,16 @@ impl ServiceBackend for Pm2 {
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(self.request("restart"))
+    }
+
+    fn own_stop_timeout(&self) -> BoxFuture<'_, Result<Duration, Error>> {
+        Box::pin(async move {
+            let entry = self.listed().await?.0.pm2_env;
+            let value = self.operators_kill_timeout(&entry).await;
+            // If the operator's value is lost, the stored one applies to a stop by hand too.
+            let value = value.as_ref().unwrap_or(kill_timeout::of(&entry));
+            Ok(kill_timeout::to_duration(value))
+        })
     }
 
     fn cleanup_time(&self) -> Duration {

@@ -477,6 +477,14 @@ impl ServiceBackend for Systemd {
         Box::pin(self.run_systemctl(&["stop", "--no-block"]))
     }
 
+    fn own_stop_timeout(&self) -> BoxFuture<'_, Result<Duration, Error>> {
+        Box::pin(async move {
+            let properties = self.properties().await?;
+            let timeout = self.read_own_stop_timeout(&properties).await;
+            Ok(parse_time_span(&timeout).unwrap_or(Duration::MAX))
+        })
+    }
+
     fn counts_restarts(&self) -> bool {
         true
     }

@@ -5,7 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
-use aegis_updates_host_os::{Install, ProcessIdentity, files, proc};
+use aegis_updates_host_os::{Install, ProcessIdentity, files, proc, run_blocking};
 use aegis_updates_model::forecast::SaveRisk;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +18,8 @@ use crate::service::change::ChangeError;
 
 const SCRIPT: &str = include_str!("stop_database.sh");
 const SCRIPT_NAME: &str = "zz-aegis-updates-stop.sh";
+/// Precedes the unit's own timeout in the drop-in, because systemd reports only the raised one.
+const OWN_TIMEOUT_NOTE: &str = "# Without this file, TimeoutStopSec is ";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -111,6 +113,14 @@ fn script_path(unit: &str) -> PathBuf {
     DropIn::Stop.path(unit).with_file_name(SCRIPT_NAME)
 }
 
+/// Returns the timeout that the text of `drop_in` has replaced, or else the `loaded` one.
+fn own_stop_timeout<'a>(loaded: &'a str, drop_in: &'a str) -> &'a str {
+    let is_raised = parse_time_span(loaded) == Some(MIN_STOP_TIMEOUT);
+    let mut lines = drop_in.lines();
+    let noted = lines.find_map(|it| it.strip_prefix(OWN_TIMEOUT_NOTE));
+    noted.filter(|_| is_raised).unwrap_or(loaded)
+}
+
 /// The script pauses `wrapper`. See `external::paused_wrapper`.
 fn stop_command(
     script: &Path,
@@ -144,8 +154,11 @@ impl Systemd {
         }
         lines.push("[Service]".to_owned());
         // An equal value may come from the file that this one replaces.
-        let timeout = parse_time_span(self.properties().await?.get("TimeoutStopUSec"));
+        let properties = self.properties().await?;
+        let timeout = parse_time_span(properties.get("TimeoutStopUSec"));
         if guard != StopGuard::StartCondition && timeout.is_some_and(|it| it <= MIN_STOP_TIMEOUT) {
+            let own_timeout = self.read_own_stop_timeout(&properties).await;
+            lines.push(format!("{OWN_TIMEOUT_NOTE}{own_timeout}"));
             lines.push(format!("TimeoutStopSec={}", MIN_STOP_TIMEOUT.as_secs()));
         }
         if matches!(guard, StopGuard::Wrapper | StopGuard::StopCommand) {
@@ -166,6 +179,14 @@ impl Systemd {
         self.add(DropIn::Stop, &(lines.join("\n") + "\n")).await
     }
 
+    /// Returns the unit's stop timeout without a plan's drop-in, as systemd prints it.
+    pub(super) async fn read_own_stop_timeout(&self, properties: &Properties) -> String {
+        let path = DropIn::Stop.path(&self.unit);
+        let drop_in = run_blocking(move || std::fs::read_to_string(path)).await;
+        let loaded = properties.get("TimeoutStopUSec");
+        own_stop_timeout(loaded, &drop_in.unwrap_or_default()).to_owned()
+    }
+
     /// Whether a plan has left a file beside the unit.
     pub(super) fn has_stop_guard(&self) -> bool {
         DropIn::Stop.path(&self.unit).exists() || script_path(&self.unit).exists()
@@ -177,5 +198,19 @@ impl Systemd {
             files::remove_durably(&script)?;
         }
         self.remove(DropIn::Stop).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_timeout_is_the_noted_one_only_while_the_drop_in_applies() {
+        let drop_in = format!("[Service]\n{OWN_TIMEOUT_NOTE}1min 30s\nTimeoutStopSec=300\n");
+        assert_eq!(own_stop_timeout("5min", &drop_in), "1min 30s");
+        assert_eq!(own_stop_timeout("10min", &drop_in), "10min");
+        assert_eq!(own_stop_timeout("infinity", &drop_in), "infinity");
+        assert_eq!(own_stop_timeout("5min", ""), "5min");
     }
 }
