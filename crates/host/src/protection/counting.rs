@@ -15,14 +15,15 @@ use aegis_updates_node::data::host::Sampling;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::session::Session;
+use super::silence::STALL_MAX;
 use crate::helper::file_jobs::FileJob;
 
 /// The time between the two counts of a database that clients can reach.
 const SAMPLING_INTERVAL: Duration = Duration::from_secs(1);
 /// Aegis saves every 30 s and can stall. If no save ends in this time, its saves fail.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(50);
-/// How long a count is retried. With a few hundred megabytes, Aegis stalls for up to 14 s at times.
-const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a count is retried without a response.
+const STALL_TIMEOUT: Duration = STALL_MAX.as_duration();
 /// How long a count is retried while a route returns an error.
 const ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
@@ -231,7 +232,11 @@ impl Session<'_> {
     async fn count_patiently(&self) -> Result<(Reading, Survey), DataError> {
         let began = Instant::now();
         loop {
-            let counted = self.count_once().await;
+            let counted = tokio::select! {
+                biased;
+                no_response = self.protector.silence.await_hang() => return Err(no_response),
+                counted = self.count_once() => counted,
+            };
             let is_running = || {
                 self.state
                     .running()

@@ -39,6 +39,7 @@ mod runs;
 pub(crate) mod secrets;
 mod session;
 pub(crate) mod settings;
+mod silence;
 mod site;
 pub(crate) mod standby;
 pub(crate) mod state;
@@ -80,6 +81,7 @@ use self::secrets::Secrets;
 use self::secrets::stop_unit::StopUnit;
 use self::session::Session;
 use self::settings::StartSettings;
+use self::silence::SilenceTracker;
 pub use self::site::Site;
 pub use self::standby::Standby;
 use self::state_file::StateFile;
@@ -103,6 +105,7 @@ pub struct Protector {
     pub fence: FenceControl,
     pub last_rehearsal: LastRehearsal,
     pub probed_binaries: ProbedBinaries,
+    pub(crate) silence: SilenceTracker,
     state_file: Arc<StateFile>,
     copy_upkeep: CopyUpkeep,
     graph_count: GraphCount,
@@ -127,6 +130,7 @@ impl Protector {
             fence: FenceControl::new(site.clone(), state_file.clone(), standby.clone()),
             last_rehearsal: LastRehearsal::default(),
             probed_binaries: ProbedBinaries::default(),
+            silence: SilenceTracker::default(),
             copy_upkeep: CopyUpkeep::default(),
             graph_count: GraphCount::default(),
             files_at_exit: FilesAtExit::default(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use aegis_updates_host_database::aegis;
 use aegis_updates_host_database::aegis::{Aegis, USERS, VAULT_MODEL};
 use aegis_updates_host_os::MutexExt as _;
+use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::data::reading::Reading;
 use aegis_updates_model::data::reasons::{Finding, Objection};
 use aegis_updates_model::data::task::DataTask;
@@ -57,6 +58,9 @@ pub(crate) struct Forecasts {
     /// `measured_ms`, or the forecast of a later rehearsal if that is longer.
     expected_ms: Option<u64>,
     rollback: RollbackForecast,
+    /// The longest time that a trial's process has taken to save its data and exit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    longest_save_ms: Option<u64>,
 }
 
 impl Forecasts {
@@ -71,6 +75,14 @@ impl Forecasts {
 
     pub(crate) const fn expected_restart_ms(&self) -> Option<u64> {
         self.expected_ms
+    }
+
+    pub(crate) fn longest_save(&self) -> Millis {
+        Millis(self.longest_save_ms.unwrap_or(0))
+    }
+
+    fn add_save(&mut self, took: Duration) {
+        self.longest_save_ms = self.longest_save_ms.max(Some(took.as_millis() as u64));
     }
 
     fn add_forecast(&mut self, forecast_ms: u64) {
@@ -249,6 +261,7 @@ impl Session<'_> {
         let took = self.observations.rehearsal;
         self.update_forecasts(|it| {
             it.add_forecast(forecast_ms);
+            it.add_save(times.stop);
             it.rollback.add_rehearsal(took, restart, task.is_rollback);
             it.rollback.add_findings(findings, &times);
         })

@@ -150,6 +150,9 @@ impl DataHost for Session<'_> {
     }
 
     async fn is_countable(&mut self) -> Option<bool> {
+        if self.protector.silence.ignores_counts() {
+            return None;
+        }
         self.site.adapter.is_countable().await
     }
 

@@ -47,7 +47,7 @@ impl Site {
     }
 
     /// Returns where a database with these settings has its data, if that is known.
-    pub(super) fn location_of(&self, launch: Option<&Launch>) -> Option<Location> {
+    pub(crate) fn location_of(&self, launch: Option<&Launch>) -> Option<Location> {
         let configured = self.data_dir.as_ref();
         let found = Location::find(&self.adapter, configured, launch, &self.helper.directory)?;
         let shared = self.install.shared().into_iter();
