@@ -266,6 +266,11 @@ pub(super) fn record_effect_result(
         }
         (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
         (Effect::Flush { .. }, EffectOutput::Data(outcome)) => drain::export_done(context, outcome),
+        // The host has killed a hung database.
+        (Effect::Stop { .. }, EffectOutput::Data(outcome)) => {
+            forget_process(context);
+            data_checks::report_outcome(context, outcome.clone());
+        }
         (Effect::Stop { .. }, _) => forget_process(context),
         (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
             forget_process(context);
