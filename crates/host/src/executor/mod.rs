@@ -16,6 +16,7 @@ mod failures;
 mod fence;
 mod fetching;
 mod handover;
+mod hang;
 mod hooks;
 mod latest;
 mod multi_file;
@@ -215,6 +216,27 @@ impl Executor {
         Ok(())
     }
 
+    /// Waits for the clients of a drained node. A hung database finishes no request, so that ends the wait.
+    async fn wait_for_clients(
+        &self,
+        time_limit: Millis,
+        only_running: bool,
+    ) -> Result<EffectOutput, Failure> {
+        let clients = async {
+            match only_running {
+                true => self.wait_for_requests_and_balancers(time_limit).await,
+                false => self.wait_drained(time_limit, None).await,
+            }
+        };
+        let Some(protector) = &self.protector else {
+            return clients.await;
+        };
+        tokio::select! {
+            result = clients => result,
+            _ = protector.silence.await_hang() => Ok(EffectOutput::Nothing),
+        }
+    }
+
     /// Runs one action. The token is cancelled if its result is no longer needed.
     async fn run_effect(
         &self,
@@ -259,9 +281,8 @@ impl Executor {
             }
             Effect::WaitDrained {
                 timeout,
-                only_running: true,
-            } => self.wait_for_requests_and_balancers(*timeout).await,
-            Effect::WaitDrained { timeout, .. } => self.wait_drained(*timeout, None).await,
+                only_running,
+            } => self.wait_for_clients(*timeout, *only_running).await,
             Effect::Undrain => self.undrain().await,
             Effect::Flush {
                 timeout,
@@ -356,6 +377,9 @@ impl HostEffects for Executor {
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
             let probe = self.probe_database(drained, timeout).await;
+            if let Some(protector) = &self.protector {
+                protector.silence.record(&probe, timeout, &self.adapter);
+            }
             let probe = self.record_probe(probe).await;
             if self.has_restart_guard() {
                 self.role_recorder.record(&probe, self.link.peers()).await;

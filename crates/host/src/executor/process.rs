@@ -6,12 +6,16 @@ use aegis_updates_host_os::{ProcessIdentity, proc, run_blocking};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::plans::findings::NodeFinding;
 use aegis_updates_node::edit_phase::Moment;
-use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind, LaunchConfig, Process};
+use aegis_updates_node::host_machine::{
+    DataOutcome, EffectOutput, Failure, FailureKind, LaunchConfig, Process,
+};
 use tokio::time::{Instant, timeout};
 
 use super::Executor;
 use super::failures::{process_failure, timed_out};
+use super::hang::Killed;
 
 const HEALTH_TIMEOUT: Millis = Millis::seconds(2);
 
@@ -41,24 +45,55 @@ impl Executor {
         if let Some(protector) = &self.protector {
             protector.fence.admit_stop_command().await;
         }
-        let stopped = self
-            .process
-            .stop(time_limit.as_duration(), stays_down)
-            .await;
+        let stopped = Box::pin(self.stop_or_kill(time_limit, stays_down)).await;
         if let Some(protector) = &self.protector {
             protector.fence.end_admission().await;
         }
-        if let Err(error) = stopped {
-            self.role_recorder.invalidate().await;
-            let is_still_running = matches!(error, ManagerError::StillStopping { .. });
-            let mut failure = process_failure(error);
-            if is_still_running && let Some(hint) = self.explain_slow_exit().await {
-                failure.detail = format!("{}; {hint}", failure.detail);
+        let killed = match stopped {
+            Ok(killed) => killed,
+            Err(error) => {
+                self.role_recorder.invalidate().await;
+                return Err(self.describe_failed_stop(error).await);
             }
-            return Err(failure);
-        }
+        };
         fail_point("stop.after");
-        Ok(EffectOutput::Nothing)
+        Ok(killed.map_or(EffectOutput::Nothing, |killed| {
+            EffectOutput::Data(DataOutcome {
+                notes: vec![NodeFinding::notice(killed)],
+                ..DataOutcome::default()
+            })
+        }))
+    }
+
+    /// Asks the database to stop, and waits for its exit. Returns the kill if it hung and needed one.
+    async fn stop_or_kill(
+        &self,
+        time_limit: Millis,
+        stays_down: bool,
+    ) -> Result<Option<Killed>, ManagerError> {
+        let Some(watch) = self.watch_if_hung(time_limit).await else {
+            let stopped = self.process.stop(time_limit.as_duration(), stays_down);
+            return stopped.await.map(|()| None);
+        };
+        // A kill that is due at the end of the time limit must still complete this stop.
+        let time_limit = time_limit.as_duration().saturating_add(watch.delay_max());
+        let mut stop = self.process.stop(time_limit, stays_down);
+        let (stopped, killed) = tokio::select! {
+            biased;
+            stopped = &mut stop => (stopped, None),
+            killed = watch.kill_when_due(&self.adapter) => (stop.await, killed),
+        };
+        watch.finish().await;
+        stopped.map(|()| killed)
+    }
+
+    async fn describe_failed_stop(&self, error: ManagerError) -> Failure {
+        let is_still_running = matches!(error, ManagerError::StillStopping { .. });
+        let mut failure = process_failure(error);
+        if is_still_running && let Some(hint) = self.explain_slow_exit().await {
+            failure.detail = format!("{}; {hint}", failure.detail);
+        }
+        failure
     }
 
     /// Allows another signal if the database is healthy after an earlier stop has timed out, or may
@@ -118,7 +153,7 @@ impl Executor {
             .probe
             .as_ref()
             .and_then(|it| it.process)
-            .is_some_and(is_alive);
+            .is_some_and(|it| to_identity(it).is_running());
         self.select_settings(Moment::Start { is_running }).await?;
         // This also precedes the unlock, after which any restart can run the binary.
         self.raise_shared(*digest).await;
@@ -195,12 +230,11 @@ fn require_binary(actual: Digest, expected: Digest) -> Result<(), Failure> {
     })
 }
 
-fn is_alive(process: Process) -> bool {
+pub(super) const fn to_identity(process: Process) -> ProcessIdentity {
     ProcessIdentity {
         pid: process.pid,
         start_ticks: process.start_time,
     }
-    .is_running()
 }
 
 /// Converts a process identity to the state machine's `Process`. `auto_restarts` is whether the
