@@ -34,6 +34,7 @@ mod findings;
 mod generated_clients;
 mod hard_fork;
 mod host_setups;
+mod hung_release;
 mod inputs;
 mod package_lifecycle;
 mod plan_editing;
