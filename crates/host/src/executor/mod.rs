@@ -6,7 +6,16 @@
 //! next and what each outcome means.
 //!
 //! This file defines `Executor`, dispatches the actions and triggers the periodic housekeeping. The
-//! submodules implement them by topic.
+//! submodules implement them by topic:
+//!
+//! | Topic | Modules |
+//! |---|---|
+//! | Binaries | `artifacts`, `fetching`, `peer_fetch`, `pruning`, `multi_file`, `shared_binary` |
+//! | Traffic | `traffic`, `handover`, `fence` |
+//! | The process and its service | `process`, `hang`, `service`, `settings`, `restart_guard` |
+//! | Data | `data` |
+//! | Hooks | `hooks`, `after_start` |
+//! | Observations and errors | `probes`, `crashes`, `latest`, `failures` |
 
 mod after_start;
 mod artifacts;
@@ -249,11 +258,11 @@ impl Executor {
                 running,
                 url,
                 back_up_data,
-                hands_over_work: needs_handover,
+                hands_over_work,
                 hooks,
                 timeout,
             } => {
-                self.check_capabilities(hooks, *needs_handover, *back_up_data)
+                self.check_capabilities(hooks, *hands_over_work, *back_up_data)
                     .await?;
                 let staged = self
                     .stage(target, running.as_deref(), url, *timeout, cancel)
@@ -295,8 +304,8 @@ impl Executor {
             Effect::Flush {
                 for_reboot: false,
                 timeout,
-                hands_over_work: needs_handover,
-            } => self.flush(*timeout, *needs_handover).await,
+                hands_over_work,
+            } => self.flush(*timeout, *hands_over_work).await,
             Effect::BackUp { digest, timeout } => {
                 self.retire_copies(*digest).await?;
                 self.back_up(digest, *timeout).await
@@ -319,7 +328,7 @@ impl Executor {
             } => self.stop(*timeout, *stays_down).await,
             Effect::Start {
                 digest,
-                launch_config: launch,
+                launch_config,
                 copy,
                 restore,
                 steps_aside,
@@ -331,9 +340,12 @@ impl Executor {
                 let start = async {
                     match restore {
                         Some(restore) => self.restore(restore).await?,
-                        None => self.prepare_data(digest, *launch, copy.as_ref()).await?,
+                        None => {
+                            self.prepare_data(digest, *launch_config, copy.as_ref())
+                                .await?
+                        }
                     }
-                    self.start(digest, *launch, *timeout).await
+                    self.start(digest, *launch_config, *timeout).await
                 };
                 let started = start.await;
                 self.step_back(false).await;
@@ -428,26 +440,28 @@ impl HostEffects for Executor {
             return Box::pin(async { Ok(()) });
         }
         Box::pin(async {
-            tokio::join!(
+            let (service, (), ()) = tokio::join!(
                 self.prepare_service(false),
                 self.prepare_listener(),
                 self.prepare_shared()
-            )
-            .0
+            );
+            service
         })
     }
 
     fn needless_waits(&self) -> &'static [BalancerWait] {
-        let (plan, found) = (self.link.active_plan(), *self.clients_wait_in.borrow());
-        match found
-            .filter(|(id, _)| plan.is_some_and(|it| it.id == *id))
-            .zip(self.protector.as_ref())
-        {
-            Some(((_, false), protector)) if protector.site.readiness.has_no_balancer() => {
-                &BalancerWait::ALL
-            }
-            Some(_) => &[BalancerWait::Drain],
-            None => &[],
+        let active_plan = self.link.active_plan().map(|plan| plan.id);
+        let clients_wait_in = *self.clients_wait_in.borrow();
+        let (Some((plan, has_hooks)), Some(protector)) = (clients_wait_in, &self.protector) else {
+            return &[];
+        };
+        if active_plan != Some(plan) {
+            &[]
+        } else if !has_hooks && protector.site.readiness.has_no_balancer() {
+            &BalancerWait::ALL
+        } else {
+            // Clients wait at the fence, so only a load balancer still needs time to follow.
+            &[BalancerWait::Drain]
         }
     }
 

@@ -1,4 +1,10 @@
 //! Actions that stop and start the database's process through its process manager.
+//!
+//! A stop first makes sure that whatever the manager starts next is safe: the start lock, the settings
+//! and the shared binary are in place before the signal. A start lifts the lock last, for the same
+//! reason. `hang` ends a stop that a hung database ignores.
+
+use std::time::Duration;
 
 use aegis_updates_fail_point::fail_point;
 use aegis_updates_host_managers::{ManagerError, RunningProcess};
@@ -31,17 +37,13 @@ impl Executor {
         let stays_down = self.hold_start().await? || stays_down;
         self.prepare_service(stays_down).await?;
         self.select_settings(Moment::Stop { stays_down }).await?;
-        // The manager may start the installed binary as soon as this process has exited.
-        if self.follower.is_some()
-            && !stays_down
-            && !self.is_locked().await
-            && let Ok(Some(installed)) = self.installed().await
-        {
-            self.raise_shared(installed).await;
+        if !stays_down {
+            self.expect_automatic_start().await;
         }
         self.forget_refused_stop(stays_down).await;
         self.crashes.begin_restart();
         self.release_restart_guard().await;
+        // The unit's own `ExecStop=` may have to reach the database through the fence.
         if let Some(protector) = &self.protector {
             protector.fence.admit_stop_command().await;
         }
@@ -63,6 +65,16 @@ impl Executor {
                 ..DataOutcome::default()
             })
         }))
+    }
+
+    /// Raises the shared binary if the manager may start the installed one as soon as this process exits.
+    async fn expect_automatic_start(&self) {
+        if self.follower.is_some()
+            && !self.is_locked().await
+            && let Ok(Some(installed)) = self.installed().await
+        {
+            self.raise_shared(installed).await;
+        }
     }
 
     /// Asks the database to stop, and waits for its exit. Returns the kill if it hung and needed one.
@@ -126,8 +138,7 @@ impl Executor {
     }
 
     /// Restores the binary's execute permission if it was removed, starts the database, and
-    /// verifies that it runs the binary with this digest. Then runs the `after_start` hook, in the
-    /// background if it would wait behind the fence.
+    /// verifies that it runs the binary with this digest. Then runs the `after_start` hook.
     pub(super) async fn start(
         &self,
         digest: &Digest,
@@ -135,61 +146,18 @@ impl Executor {
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
-        // An operator may have started the shared file. Moving the node and unlocking its copy would
-        // let the next reboot start an older binary on that process's data.
-        if self.follower.is_some()
-            && let Ok(Some(running)) = RunningProcess::find(&*self.process, &self.digests).await
-        {
-            require_binary(running.digest, *digest)?;
-        }
-        // A rollback or a recovery must start the database even if the move fails.
-        let relocated = self.relocate().await;
-        if matches!(launch_config, LaunchConfig::Configured { .. }) {
-            relocated?;
-        }
-        let is_running = self
-            .latest
-            .borrow()
-            .probe
-            .as_ref()
-            .and_then(|it| it.process)
-            .is_some_and(|it| to_identity(it).is_running());
-        self.select_settings(Moment::Start { is_running }).await?;
-        // This also precedes the unlock, after which any restart can run the binary.
-        self.raise_shared(*digest).await;
-        self.unlock_start().await?;
-        let installed = self.digests.cached_at(self.paths.install.program(), digest);
-        self.process.set_installed_digest(installed);
+        self.prepare_start(*digest, launch_config).await?;
         if let Some(why) = self.crashed_leader_hold().await {
             self.crashes.end_restart(None);
             return Err(process_failure(ManagerError::NotAllowed { why }));
         }
         let started_at = Instant::now();
-        let started = async {
-            let identity = self.process.start(*digest, launch_config).await?;
-            let running = RunningProcess::from_identity(identity, &self.digests).await?;
-            running.ok_or_else(|| ManagerError::StartFailed {
-                why: "the process exited immediately".to_owned(),
-            })
-        };
-        let started = match timeout(time_limit.as_duration(), started).await {
-            Ok(started) => started.map_err(process_failure),
-            Err(_) => Err(Failure {
-                is_own: self.process.is_preparing_start(),
-                ..timed_out("starting the database", time_limit)
-            }),
-        };
+        let started = self.launch(*digest, launch_config, time_limit).await;
         self.crashes
             .end_restart(started.as_ref().ok().map(|running| running.identity));
         let running = match started {
             Ok(running) => running,
-            Err(mut failure) => {
-                let cause = self.describe_failure().await;
-                if let Some(cause) = cause.filter(|cause| !failure.detail.contains(cause)) {
-                    failure.detail = format!("{}; {cause}", failure.detail);
-                }
-                return Err(failure);
-            }
+            Err(failure) => return Err(self.add_cause(failure).await),
         };
         self.step_back(true).await;
         fail_point("start.after");
@@ -198,16 +166,9 @@ impl Executor {
         let time_left = time_limit
             .as_duration()
             .saturating_sub(started_at.elapsed());
-        let runner = self.hook_runner.clone();
-        let hook = async move { runner.on_started(running.identity, time_left).await };
-        let hook_result = if self.shuts_clients_out() {
-            tokio::spawn(hook);
-            Ok(())
-        } else {
-            hook.await
-        };
+        let hook_result = self.run_start_hook(running.identity, time_left).await;
         // A broken hook must not block a rollback, so there the database's health decides.
-        if matches!(launch_config, LaunchConfig::Configured { .. }) {
+        if is_update(launch_config) {
             hook_result?;
         }
         Ok(EffectOutput::Started {
@@ -215,6 +176,96 @@ impl Executor {
             digest: running.digest,
         })
     }
+
+    /// Points the manager at this binary and its settings, and then lifts the start lock.
+    async fn prepare_start(
+        &self,
+        digest: Digest,
+        launch_config: LaunchConfig,
+    ) -> Result<(), Failure> {
+        // An operator may have started the shared file. Moving the node and unlocking its copy would
+        // let the next reboot start an older binary on that process's data.
+        if self.follower.is_some()
+            && let Ok(Some(running)) = RunningProcess::find(&*self.process, &self.digests).await
+        {
+            require_binary(running.digest, digest)?;
+        }
+        // A rollback or a recovery must start the database even if the move fails.
+        let relocated = self.relocate().await;
+        if is_update(launch_config) {
+            relocated?;
+        }
+        let is_running = self.is_probed_process_running();
+        self.select_settings(Moment::Start { is_running }).await?;
+        // This also precedes the unlock, after which any restart can run the binary.
+        self.raise_shared(digest).await;
+        self.unlock_start().await?;
+        let installed = self
+            .digests
+            .cached_at(self.paths.install.program(), &digest);
+        self.process.set_installed_digest(installed);
+        Ok(())
+    }
+
+    fn is_probed_process_running(&self) -> bool {
+        let latest = self.latest.borrow();
+        let process = latest.probe.as_ref().and_then(|it| it.process);
+        process.is_some_and(|it| to_identity(it).is_running())
+    }
+
+    /// Has the manager start the database, and identifies the binary that it runs.
+    async fn launch(
+        &self,
+        digest: Digest,
+        launch_config: LaunchConfig,
+        time_limit: Millis,
+    ) -> Result<RunningProcess, Failure> {
+        let started = async {
+            let identity = self.process.start(digest, launch_config).await?;
+            let running = RunningProcess::from_identity(identity, &self.digests).await?;
+            running.ok_or_else(|| ManagerError::StartFailed {
+                why: "the process exited immediately".to_owned(),
+            })
+        };
+        match timeout(time_limit.as_duration(), started).await {
+            Ok(started) => started.map_err(process_failure),
+            Err(_) => Err(Failure {
+                // The release is not to blame if the manager has yet to execute it.
+                is_own: self.process.is_preparing_start(),
+                ..timed_out("starting the database", time_limit)
+            }),
+        }
+    }
+
+    /// Adds what the manager and the database's log show about a failed start.
+    async fn add_cause(&self, mut failure: Failure) -> Failure {
+        let cause = self.describe_failure().await;
+        if let Some(cause) = cause.filter(|cause| !failure.detail.contains(cause)) {
+            failure.detail = format!("{}; {cause}", failure.detail);
+        }
+        failure
+    }
+
+    /// Runs the `after_start` hook. Behind the fence it would wait like any client, so it then runs in
+    /// the background.
+    async fn run_start_hook(
+        &self,
+        process: ProcessIdentity,
+        time_left: Duration,
+    ) -> Result<(), Failure> {
+        let runner = self.hook_runner.clone();
+        let hook = async move { runner.on_started(process, time_left).await };
+        if self.shuts_clients_out() {
+            tokio::spawn(hook);
+            return Ok(());
+        }
+        hook.await
+    }
+}
+
+/// Whether a plan's update starts the database, as opposed to a rollback or a recovery.
+const fn is_update(launch_config: LaunchConfig) -> bool {
+    matches!(launch_config, LaunchConfig::Configured { .. })
 }
 
 fn require_binary(actual: Digest, expected: Digest) -> Result<(), Failure> {
