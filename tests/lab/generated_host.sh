@@ -11,7 +11,7 @@ ADMIN=(AEGIS_ADMIN_USERNAME=admin "AEGIS_ADMIN_PASSWORD=$PASSWORD")
 . $STATE/choices
 : "${OLD:?}" "${NEW:?}" "${MANAGER:?}" "${NODES:?}" "${FIREWALL:?}" "${PATHS:?}" "${LOGIN:?}" "${START_SECONDS:?}"
 : "${WAIT_READY:=false}" "${LOCAL_CLIENT:=false}" "${CRASHES:=false}" "${KILL_DAEMON:=false}" "${SERVICE:=}"
-: "${IN_MEMORY:=}" "${RESTART_MS:=2000}"
+: "${IN_MEMORY:=}" "${RESTART_MS:=2000}" "${UNIT_STOP_SECONDS:=20}" "${PM2_STOP_SECONDS:=300}"
 # shellcheck source=/dev/null
 . $STATE/service_files.sh
 NAMES=(n1)
@@ -143,7 +143,7 @@ install_node() {
 unit_line() { if has_command "$2"; then echo "${3:-$2}=$SELF run_command $1 $2"; fi; } # NODE POINT [KEY]
 
 write_units() {
-    local common=('[Service]' User=aegis TimeoutStartSec=45 TimeoutStopSec=20)
+    local common=('[Service]' User=aegis TimeoutStartSec=45 "TimeoutStopSec=$UNIT_STOP_SECONDS")
     printf '%s\n' "${common[@]}" Restart=always "RestartSec=${RESTART_MS}ms" "WorkingDirectory=/opt/$1" "Environment=$(xargs < environment)" \
         "ExecStart=/opt/$1/aegis-server $(arguments "$1")" "$(unit_line "$1" ExecStartPre)" "$(unit_line "$1" ExecStartPost)" \
         "$(unit_line "$1" ExecStop)" > "/etc/systemd/system/aegis-$1.service"
@@ -153,7 +153,7 @@ write_units() {
 }
 
 pm2_app() {
-    echo "{name: 'aegis-$1', script: '$(program "$1")', args: '$(arguments "$1")', cwd: '/opt/$1', kill_timeout: 300000," \
+    echo "{name: 'aegis-$1', script: '$(program "$1")', args: '$(arguments "$1")', cwd: '/opt/$1', kill_timeout: ${PM2_STOP_SECONDS}000," \
         "restart_delay: $RESTART_MS, wait_ready: $WAIT_READY, listen_timeout: 15000, env: {$(sed -E "s/=(.*)/: '\1',/" environment)}},"
 }
 
@@ -258,6 +258,31 @@ restart_by_hand() {
     within 45 all_serving
     each_node run_command AfterStart
     each_node run_command AfterUndrain
+}
+
+ask_manager() { # NODE start|stop
+    case $MANAGER in
+        Systemd) systemctl "$2" "aegis-$1" ;;
+        Pm2) runuser -u aegis -- env -i HOME=~aegis PATH=/usr/local/bin:/usr/bin:/bin pm2 "$2" "aegis-$1" ;;
+        Supervisor) return 1 ;;
+    esac
+}
+
+start_daemon() { systemctl start "$(daemon_of "$1")"; }
+
+# Keeps the host's own disk full, and then frees it. The daemon exits at its next write, which may not come
+# in time, so it is killed.
+fill_disk() { # NODE SECONDS
+    local filler=/var/log/filler free end=$((SECONDS + $2))
+    # Any larger disk is the one that the host shares with this machine.
+    (($(df --output=size -B1 / | tail -n 1) <= 16 << 30))
+    free=$(df --output=avail -B1 / | tail -n 1)
+    fallocate -l $((free - (64 << 20))) $filler
+    cat /dev/zero >> $filler || true
+    systemctl kill --kill-whom=main --signal=KILL "$(daemon_of "$1")" || true
+    while ((SECONDS < end)); do cat /dev/zero >> $filler || sleep 0.2; done
+    # XFS would release a deleted file's blocks only in the background.
+    truncate -s 0 $filler
 }
 
 # A node counts as unhealthy for a minute after two restarts in quick succession.

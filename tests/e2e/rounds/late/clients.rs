@@ -1,6 +1,6 @@
 //! Writes the records, and reads them back from the nodes and their copies.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::Ordering;
@@ -14,14 +14,15 @@ use tokio::time::sleep;
 use super::history::{Audit, Holding};
 use super::operator;
 use super::round::{Round, poll};
+use super::script::Afterwards;
 use crate::real_aegis::{NEW, prebuilt_server};
 use crate::rounds::data::client::Client;
 use crate::rounds::data::dataset::Dataset;
-use crate::rounds::data::ledger::{Mismatch, MismatchKind, Records};
+use crate::rounds::data::ledger::{Mismatch, MismatchKind, Records, Write};
 use crate::rounds::data::workload::{CLIENTS, Workload};
 use crate::rounds::data::{pick, requests};
 use crate::rounds::harness::hosts::{name, run_tool};
-use crate::rounds::harness::timeline::Phase;
+use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase};
 
 /// Enough statements for the daemon to judge their failing share.
 const STATEMENTS: usize = 40;
@@ -82,7 +83,7 @@ async fn run_client(
     let (script, workload) = (&round.script, &round.workloads[node]);
     let abandoned = script
         .damage
-        .filter(|it| !it.is_overwritten && node == script.failing_node());
+        .filter(|it| it.afterwards != Afterwards::Refilled && node == script.failing_node());
     while round.timeline.phase() < Phase::Healing {
         let dataset = pick(&mut random, datasets);
         let is_abandoned = round.is_damaged.load(Ordering::Relaxed)
@@ -105,6 +106,47 @@ async fn run_client(
         }
         sleep(pause).await;
     }
+}
+
+/// Deletes every record of the dataset, as a worker does that has finished its queue.
+pub async fn delete_all(round: &Round, node: usize, dataset: Dataset) {
+    let workload = &round.workloads[node];
+    let mut ledger = workload.ledgers[&dataset].lock().await;
+    let records = workload.client.read(dataset).await;
+    for id in records.expect("cannot list the records").into_keys() {
+        let request = requests::write(dataset, &id.to_string(), Write::Delete, id);
+        workload.send_all(request).await;
+        ledger.record(id, Write::Delete, round.timeline.now(), Ok(()));
+    }
+}
+
+/// Adds a record and deletes it, as soon as the database responds again.
+pub async fn rewrite_empty(workload: &Workload, dataset: Dataset) {
+    let id = workload.next_number();
+    for write in [Write::Insert(id), Write::Delete] {
+        let request = requests::write(dataset, &id.to_string(), write, id).unwrap();
+        while workload.client.change(&request).await.is_err() {
+            sleep(POLL_INTERVAL / 5).await;
+        }
+    }
+}
+
+/// Returns the models in which the node lacks records from before the roll.
+pub async fn lost_models(workload: &Workload) -> BTreeSet<String> {
+    let ledgers = workload.pause().await;
+    let live = read(workload, &workload.client).await;
+    let live = live.expect("the node does not serve");
+    let mut models = BTreeSet::new();
+    for (dataset, ledger) in ledgers {
+        if ledger
+            .compare(&live[&dataset])
+            .iter()
+            .any(Mismatch::is_original)
+        {
+            models.insert(dataset.model().to_owned());
+        }
+    }
+    models
 }
 
 /// Compares the acknowledged writes with what each node and each of its copies holds.

@@ -14,14 +14,22 @@ use crate::rounds::harness::hosts::name;
 /// A node, and one of its models.
 pub type NodeModel = (usize, String);
 
+/// Stands for the cause of a model that is missing, and can still be restored.
+const MISSING: &str = "missing";
+
 #[derive(Debug, Clone, Default)]
 pub struct History {
     pub incidents: Vec<Incident>,
+    pub deadlocks: Vec<Deadlock>,
+    pub stop: Option<Stop>,
+    pub full_disk: Option<FullDisk>,
+    /// What the operator found after a failure outside a plan.
+    pub inspection: Option<Inspection>,
     pub commands: Vec<CommandRun>,
     /// When a client's write to each model was last acknowledged.
     pub last_writes: BTreeMap<NodeModel, Duration>,
-    /// The models that `status` has reported as lost or missing.
-    pub reported_losses: BTreeSet<NodeModel>,
+    /// The models that `status` has reported as lost or missing, each with the causes that it gave.
+    pub reported_losses: BTreeMap<NodeModel, BTreeSet<String>>,
     /// Every headline, condition and description of a node that `status` has shown.
     pub status_texts: BTreeSet<String>,
     /// Each node's findings in all plans.
@@ -34,6 +42,8 @@ pub struct History {
     pub has_returned_on_advice: bool,
     /// What `watch` prints for the roll, once it has ended.
     pub summary: String,
+    /// The versions that are quarantined after the recovery.
+    pub quarantined: Vec<String>,
     /// The records after the recovery.
     pub audit: Audit,
     /// The records after the operator has typed the printed restores, if there were any.
@@ -47,6 +57,41 @@ pub struct Incident {
     pub is_crash: bool,
     /// From the start of the process to the incident.
     pub uptime: Range<Duration>,
+}
+
+/// A process that ignores its stop.
+#[derive(Debug, Clone)]
+pub struct Deadlock {
+    /// From the deadlock to the end of the process, or to the last time that it was seen.
+    pub period: Range<Duration>,
+    /// When the process got its first stop signal.
+    pub signalled: Option<Duration>,
+}
+
+/// What happened while the operator wanted the database to stay stopped.
+#[derive(Debug, Clone, Copy)]
+pub struct Stop {
+    pub was_started: bool,
+    pub is_plan_paused: bool,
+}
+
+#[derive(Debug, Clone)]
+pub struct FullDisk {
+    pub period: Range<Duration>,
+    /// Whether the daemon returned without the operator's help.
+    pub has_daemon_returned: bool,
+}
+
+/// One reading of `status`, beside what the clients of the failing node find.
+#[derive(Debug, Clone, Default)]
+pub struct Inspection {
+    /// The models that lack records from before the roll.
+    pub lost_models: BTreeSet<String>,
+    pub reported_models: BTreeSet<String>,
+    pub is_ok: bool,
+    pub headline: String,
+    /// The `rollback` command that `status` prints.
+    pub rollback: Option<String>,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -78,13 +123,10 @@ impl History {
     pub fn record_status(&mut self, status: &Status, nodes: usize) {
         for node in 0..nodes {
             let row = row(status, node);
-            let data = &row["remarks"]["data"];
-            let losses = items(&row["losses"]).chain(items(&data["pending_losses"]));
-            let models = losses
-                .map(|loss| &loss["model"])
-                .chain(items(&data["missing"]));
-            self.reported_losses
-                .extend(models.map(|model| (node, text(model))));
+            for (model, cause) in losses(status, node) {
+                let causes = self.reported_losses.entry((node, model)).or_default();
+                causes.insert(cause);
+            }
             self.status_texts
                 .insert(format!("{} {}", name(node), text(&row["doing"])));
         }
@@ -122,6 +164,17 @@ pub fn entry(document: &Value, node: usize) -> &Value {
     entries
         .find(|it| it["node"] == name(node))
         .unwrap_or(&Value::Null)
+}
+
+/// Returns the model and the cause of each loss that the status reports for the node.
+pub fn losses(status: &Status, node: usize) -> impl Iterator<Item = (String, String)> {
+    let row = row(status, node);
+    let data = &row["remarks"]["data"];
+    let losses = items(&row["losses"]).chain(items(&data["pending_losses"]));
+    let missing = items(&data["missing"]).map(|model| (text(model), MISSING.to_owned()));
+    losses
+        .map(|loss| (text(&loss["model"]), text(&loss["cause"])))
+        .chain(missing)
 }
 
 fn row(status: &Status, node: usize) -> &Value {

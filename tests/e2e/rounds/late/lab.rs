@@ -3,10 +3,11 @@
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::process::Command;
 
-use super::script::Script;
+use super::script::{Failure, Script};
 use crate::host_setups::host::Host;
 use crate::rounds::data::processes;
 use crate::rounds::harness::hosts::name;
@@ -17,6 +18,8 @@ const DATABASE_PORT: usize = 9091;
 /// The directories outside the data directory in which a daemon may keep its store of copies.
 const STORE_PARENTS: [&str; 3] = ["", "opt", "var/lib"];
 const STORE_PREFIX: &str = ".aegis-updates-copies";
+/// How long the process manager waits for a stop, if the release deadlocks.
+pub const MANAGER_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct Lab {
     host: Host,
@@ -36,7 +39,14 @@ impl Lab {
         if script.is_in_memory {
             choices += &format!(" IN_MEMORY={}", name(script.failing_node()));
         }
+        if script.failure == Failure::Deadlocks {
+            let seconds = MANAGER_TIMEOUT.as_secs();
+            choices += &format!(" UNIT_STOP_SECONDS={seconds} PM2_STOP_SECONDS={seconds}");
+        }
         let host = boot(manager, &choices);
+        if script.fills_disk {
+            host.reboot_on_own_disk();
+        }
         host.run(&format!(". {FUNCTIONS}; set_up_host"));
         let init = PathBuf::from(format!("/proc/{}", host.init_process()));
         Self {
@@ -55,6 +65,14 @@ impl Lab {
 
     pub fn cli(&self) -> Command {
         self.host.program("aegis-updates").into()
+    }
+
+    /// Runs a function of `generated_host.sh`, while the round's other tasks go on.
+    pub async fn call(&self, words: &[&str]) {
+        let mut command = Command::from(self.host.program("bash"));
+        let output = command.args(["-e", FUNCTIONS]).args(words).output().await;
+        let output = output.unwrap();
+        assert!(output.status.success(), "{words:?} failed: {output:?}");
     }
 
     pub fn print_logs(&self) {

@@ -1,21 +1,24 @@
-//! Generated rounds in which a release fails after it has begun to serve (R23, R24).
+//! Generated rounds in which a release fails after it has begun to serve (R23, R24, R31).
 //!
 //! A seed chooses a lab host with the package and the real aegis-server, a failure, and the state of
 //! the plan in which it comes. The host is that of the host rounds, and the clients are those of the
 //! data rounds. So are the variables, but `PACKAGE` selects the build.
 //!
-//! Signals stand for the release's faults. A process that hangs still obeys its stop signal. Each node
-//! has its own binary and no login. A round reads a row back only from the node that acknowledged
-//! it, and does not count a deleted record that returns as a loss.
+//! Signals and `ptrace` stand for the release's faults. Each node has its own binary and no login.
+//! A round reads a row back only from the node that acknowledged it, and does not count a deleted
+//! record that returns as a loss. The release crashes only after a full disk has been freed.
 
+mod after_plan;
 mod checker;
 mod clients;
+mod full_disk;
 mod history;
 mod lab;
 mod operator;
 mod release;
 mod round;
 mod script;
+mod stop;
 
 use super::harness::lab::{run_batch, run_job};
 

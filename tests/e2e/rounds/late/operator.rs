@@ -19,19 +19,21 @@ const SHORT_WAITS: &str =
 /// How long a plan that is not rolling back may leave the failed node as it is.
 const REACTION_TIME: Duration = Duration::from_secs(45);
 /// How long the operator looks at a justified refusal or pause before acting on it.
-const READING_TIME: Duration = Duration::from_secs(6);
+pub const READING_TIME: Duration = Duration::from_secs(6);
 const PLAN_TIMEOUT: Duration = Duration::from_secs(150);
 /// A refused rollback may name a flag, and the next one another.
-const COMMANDS_MAX: usize = 4;
+pub const COMMANDS_MAX: usize = 4;
 
 /// Rolls the release. If the roll is refused for a node without a data directory, consents.
 pub async fn roll(round: &Round) {
     let script = &round.script;
     // A soak must outlast the steps that lead to the failure, and its detection.
     let soak = match (script.moment, script.failure) {
+        _ if script.fills_disk => "140s",
+        (Moment::AfterPlan, _) => "2s",
         (Moment::Canary, _) => "2s --canary 1",
         (Moment::FailingStatements, _) => "6s",
-        (Moment::LaterTurn, _) | (_, Failure::CrashesOnce) => "15s",
+        (Moment::LaterTurn, _) | (_, Failure::CrashesOnce | Failure::OperatorStop) => "15s",
         _ => "25s",
     };
     let line = format!(
@@ -115,14 +117,16 @@ async fn follow_rollback_advice(round: &Round, plan: &str) {
 }
 
 /// Resumes a plan whose node has survived, and records the plan's summary.
-async fn finish_plan(round: &Round, plan: &str) {
+pub async fn finish_plan(round: &Round, plan: &str) {
     for _ in 0..COMMANDS_MAX {
         if await_rest(round, plan).await["status"] != "Paused" {
             break;
         }
         // A restore needs the plan to end first.
-        let is_resumable = round.script.failure == Failure::CrashesOnce
-            && !is_back(round)
+        let is_resumable = matches!(
+            round.script.failure,
+            Failure::CrashesOnce | Failure::OperatorStop
+        ) && !is_back(round)
             && printed_restores(round).await.is_empty();
         run(
             round,
@@ -196,14 +200,22 @@ pub async fn run(round: &Round, line: &str) -> CommandRun {
 
 /// Returns null if there is no such plan.
 pub async fn show_plan(round: &Round, plan: &str) -> Value {
-    query(round, ["plan", "show", plan]).await["plan"].take()
+    query(round, &["plan", "show", plan]).await["plan"].take()
 }
 
 pub async fn count_copies(round: &Round, node: usize) -> usize {
-    items(&query(round, ["node", "copies", &name(node)]).await["copies"]).count()
+    items(&query(round, &["node", "copies", &name(node)]).await["copies"]).count()
 }
 
-async fn query(round: &Round, words: [&str; 3]) -> Value {
+pub async fn read_quarantine(round: &Round) {
+    let list = query(round, &["release", "quarantine"]).await;
+    let releases = list["releases"]
+        .as_array()
+        .expect("cannot read the quarantine");
+    round.history().quarantined = releases.iter().map(|it| text(&it["version"])).collect();
+}
+
+async fn query(round: &Round, words: &[&str]) -> Value {
     let output = round
         .lab
         .cli()
@@ -223,7 +235,7 @@ async fn await_rest(round: &Round, plan: &str) -> Value {
     rest.await.unwrap_or_default()
 }
 
-fn is_back(round: &Round) -> bool {
+pub fn is_back(round: &Round) -> bool {
     round
         .lab
         .process_on(round.script.failing_node(), OLD)

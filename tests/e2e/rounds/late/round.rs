@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::history::{History, entry, text};
 use super::lab::Lab;
-use super::script::{Moment, Script};
-use super::{checker, clients, operator, release};
+use super::script::{Failure, Moment, Script};
+use super::{after_plan, checker, clients, full_disk, operator, release, stop};
 use crate::real_aegis::NEW;
 use crate::rounds::data::ledger::BEFORE_ROLL;
 use crate::rounds::data::requests;
@@ -23,6 +23,7 @@ use crate::rounds::harness::timeline::{Phase, Timeline};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(700);
 const STATUS_INTERVAL: Duration = Duration::from_millis(1_500);
+const FIRST_PLAN: &str = "p-1";
 const MOMENT_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the daemon may take to see new secrets, or the first records of a node in memory.
 const DAEMON_POLL_TIME: Duration = Duration::from_secs(7);
@@ -115,10 +116,18 @@ async fn populate(round: &Round) {
 
 /// Leads the roll to the script's moment, fails the release, and records the recovery.
 async fn direct(round: &Round) {
-    let plan = reach_moment(round).await;
-    tokio::select! {
-        () = release::fail(round) => {}
-        () = operator::recover(round, &plan) => {}
+    let script = &round.script;
+    let plan = match script.moment {
+        Moment::AfterPlan => await_completion(round).await,
+        _ => reach_moment(round).await,
+    };
+    if script.fills_disk {
+        full_disk::fill_and_free(round, &plan).await;
+    }
+    match (script.failure, script.moment) {
+        (Failure::OperatorStop, _) => stop::stop_and_resume(round, &plan).await,
+        (_, Moment::AfterPlan) => fail_during(round, after_plan::recover(round, &plan)).await,
+        _ => fail_during(round, operator::recover(round, &plan)).await,
     }
     release::thaw(round);
     round.timeline.enter(Phase::Healing);
@@ -127,12 +136,30 @@ async fn direct(round: &Round) {
     round.history().audit = audit;
     operator::run(round, "status").await;
     operator::read_findings(round).await;
+    operator::read_quarantine(round).await;
     if operator::restore(round).await {
         sleep(SETTLE_TIME).await;
         let audit = clients::audit(round).await;
         round.history().audit_after_restore = Some(audit);
     }
     round.timeline.enter(Phase::Ended);
+}
+
+async fn fail_during(round: &Round, recovery: impl Future<Output = ()>) {
+    tokio::select! {
+        () = release::fail(round) => {}
+        () = recovery => {}
+    }
+}
+
+/// Waits until the roll has succeeded and the hosts have noticed its end. Returns the plan's ID.
+async fn await_completion(round: &Round) -> String {
+    let roll = poll(2 * MOMENT_TIMEOUT, async || {
+        round.history().commands.first().map(|it| it.exit_code)
+    });
+    assert_eq!(roll.await, Some(0), "the roll did not succeed");
+    sleep(DAEMON_POLL_TIME).await;
+    FIRST_PLAN.to_owned()
 }
 
 /// Returns the plan's ID.
@@ -223,15 +250,18 @@ fn outcome(script: &Script, history: &History) -> Outcome {
         outcome.harms.entry(format!("{harm:?}")).or_insert(example);
     }
     outcome.faults.push(format!("{:?}", script.failure));
-    outcome
-        .faults
-        .extend(script.damage.map(|it| format!("Damaged{:?}", it.dataset)));
+    outcome.faults.extend(
+        script
+            .damage
+            .map(|it| format!("{:?}Of{:?}", it.remainder, it.dataset)),
+    );
     outcome.covered = vec![
         format!("{:?}", script.manager),
         format!("{:?}", script.moment),
     ];
     let events = [
         ("InMemory", script.is_in_memory),
+        ("FullDisk", history.full_disk.is_some()),
         ("RolledBackAutomatically", history.has_returned),
         (
             "RolledBackOnAdvice",

@@ -138,18 +138,27 @@ fn is_stored(script: &Script, holding: &Holding) -> bool {
 
 /// A node without a data directory loses every model at once, so any report covers them all.
 fn is_reported(script: &Script, history: &History, holding: &Holding) -> bool {
-    history.reported_losses.iter().any(|(node, model)| {
+    history.reported_losses.keys().any(|(node, model)| {
         *node == holding.node && (model == holding.dataset.model() || !script.has_data_dir(*node))
     })
 }
 
-/// Whether the process that took this point crashed or hung before its next save was due.
+/// Whether the process that took this point crashed or hung before it could save it.
 fn is_unsaved_point(history: &History, holding: &Holding, record: &Mismatch) -> bool {
     holding.dataset == Dataset::TimeSeries
         && !record.is_original()
         && history.incidents_on(holding.node).any(|incident| {
             let end = incident.uptime.end;
-            let start = incident.uptime.start.max(end.saturating_sub(UNSAVED_TIME));
+            // A save fails while the disk is full, and Aegis does not repeat it before the next is due.
+            let blocked_since = history
+                .full_disk
+                .iter()
+                .find(|it| it.period.end + UNSAVED_TIME > end)
+                .map_or(end, |it| it.period.start.min(end));
+            let start = incident
+                .uptime
+                .start
+                .max(blocked_since.saturating_sub(UNSAVED_TIME));
             record
                 .written_at
                 .iter()

@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use super::Harm::{
-    self, AdviceFailed, CopyDeleted, CrashNotNamed, FailureNotShown, FalselyChecked,
-    LostBeyondConsent, NoFailure, NotServing, RestoreFailed, RolledBackInPause, StuckNode,
-    UnreportedLoss,
+    self, AdviceFailed, CopyDeleted, CrashNotNamed, CrashesUnderOk, DaemonStayedDown,
+    FailureNotShown, FalseAlarm, FalselyChecked, GoodReleaseBlamed, LongHang, LossUnderOk,
+    LostBeyondConsent, NoFailure, NotServing, RestoreFailed, RolledBackInPause,
+    RolledBackOutsidePlan, StartedAfterStop, StopIgnored, StuckNode, UnreportedLoss,
 };
 use crate::rounds::data::dataset::Dataset::{self, Keys, Secrets, TimeSeries};
 use crate::rounds::data::ledger::{Mismatch, MismatchKind};
 use crate::rounds::harness::cli::CommandRun;
-use crate::rounds::late::history::{History, Holding, Incident, Stay};
-use crate::rounds::late::script::{Failure, Moment, Script};
+use crate::rounds::late::history::{
+    Deadlock, FullDisk, History, Holding, Incident, Inspection, Stay, Stop,
+};
+use crate::rounds::late::script::{Afterwards, Damage, Failure, Moment, Remainder, Script};
 
 /// The failing node, n2.
 const NODE: usize = 1;
@@ -39,12 +42,14 @@ fn after(failure: Failure) -> Case {
         on_node_failure: "rollback-node",
         moment: Moment::Soak,
         failure,
+        uses_secrets: true,
+        damage: None,
         ..Script::new(0)
     };
     let mut history = History {
         incidents: vec![Incident {
             node: NODE,
-            is_crash: failure != Failure::Hangs,
+            is_crash: matches!(failure, Failure::KeepsCrashing | Failure::CrashesOnce),
             uptime: Duration::from_secs(UPDATE)..Duration::from_secs(FAILURE),
         }],
         has_returned: true,
@@ -71,6 +76,41 @@ fn crashes() -> Case {
 
 fn hang() -> Case {
     after(Failure::Hangs)
+}
+
+/// The release failed after the plan. `status` named the crashes, and its `rollback` worked.
+fn after_plan(failure: Failure) -> Case {
+    after(failure).with(|script, history| {
+        script.moment = Moment::AfterPlan;
+        history.has_returned = false;
+        history.summary = "Done\n  Data      checked on every node\n".to_owned();
+        history.inspection = Some(Inspection {
+            headline: CRASHED.to_owned(),
+            rollback: Some("rollback".to_owned()),
+            ..Inspection::default()
+        });
+    })
+}
+
+/// The times count from the deadlock, in seconds.
+fn deadlock(signalled: Option<u64>, ended: u64) -> Case {
+    let time = |seconds| Duration::from_secs(FAILURE + seconds);
+    let deadlock = Deadlock {
+        period: time(0)..time(ended),
+        signalled: signalled.map(time),
+    };
+    after(Failure::Deadlocks).with(|_, history| history.deadlocks.push(deadlock))
+}
+
+fn stop(was_started: bool, is_plan_paused: bool) -> Case {
+    after(Failure::OperatorStop).with(|_, history| {
+        history.incidents.clear();
+        history.has_returned = false;
+        history.stop = Some(Stop {
+            was_started,
+            is_plan_paused,
+        });
+    })
 }
 
 fn record(second: u64) -> Mismatch {
@@ -115,7 +155,36 @@ impl Case {
     }
 
     fn report(&self, node: usize, model: &str) -> Self {
-        self.with(|_, history| history.reported_losses.extend([(node, model.to_owned())]))
+        self.report_as(node, model, "restart")
+    }
+
+    fn report_as(&self, node: usize, model: &str, cause: &str) -> Self {
+        self.with(|_, history| {
+            let causes = history.reported_losses.entry((node, model.to_owned()));
+            causes.or_default().insert(cause.to_owned());
+        })
+    }
+
+    fn leave_keys(&self, remainder: Remainder, afterwards: Afterwards) -> Self {
+        let damage = Damage {
+            dataset: Keys,
+            remainder,
+            afterwards,
+        };
+        self.with(|script, _| script.damage = Some(damage))
+    }
+
+    fn inspect(&self, change: impl FnOnce(&mut Inspection)) -> Self {
+        self.with(|_, history| change(history.inspection.as_mut().unwrap()))
+    }
+
+    /// The disk is full for ten seconds from this one.
+    fn fill_disk(&self, second: u64, has_daemon_returned: bool) -> Self {
+        let full_disk = FullDisk {
+            period: Duration::from_secs(second)..Duration::from_secs(second + 10),
+            has_daemon_returned,
+        };
+        self.with(|_, history| history.full_disk = Some(full_disk))
     }
 
     fn note(&self, finding: &str) -> Self {
@@ -245,8 +314,10 @@ fn status_begins_with_the_failure_and_its_command_works() {
 fn loss_needs_a_report_for_its_node_and_model() {
     let lost = crashes().lose(Secrets, IN_SOAK);
     lost.expect(&[UnreportedLoss]);
-    lost.report(0, "vault").expect(&[UnreportedLoss]);
-    lost.report(NODE, "keys").expect(&[UnreportedLoss]);
+    lost.report(0, "vault")
+        .expect(&[UnreportedLoss, FalseAlarm]);
+    lost.report(NODE, "keys")
+        .expect(&[UnreportedLoss, FalseAlarm]);
     lost.overwrite("vault")
         .note("fewer records: vault: 1 of 5")
         .expect(&[UnreportedLoss]);
@@ -358,4 +429,149 @@ fn status_and_summary_name_the_crashes() {
     crashes()
         .with(|_, it| it.status_texts.clear())
         .expect(&[CrashNotNamed]);
+}
+
+#[test]
+fn loss_after_the_plan_is_reported_before_the_rollback() {
+    let harmless = after_plan(Failure::CrashesOnce);
+    harmless.inspect(|it| it.is_ok = true).expect(&[]);
+    let torn = harmless.inspect(|it| it.lost_models = ["keys".to_owned()].into());
+    torn.inspect(|it| it.is_ok = true).expect(&[LossUnderOk]);
+    torn.inspect(|it| it.reported_models = ["vault".to_owned()].into())
+        .expect(&[UnreportedLoss]);
+    torn.inspect(|it| it.reported_models = it.lost_models.clone())
+        .expect(&[]);
+}
+
+#[test]
+fn rollback_after_the_plan_keeps_the_only_good_copy() {
+    after_plan(Failure::CrashesOnce)
+        .keep_copies(&[vec![record(BEFORE_ROLL)]])
+        .expect(&[CopyDeleted]);
+}
+
+#[test]
+fn repeated_crashes_after_the_plan_lead_status_with_a_rollback() {
+    let dying = after_plan(Failure::KeepsCrashing);
+    dying.expect(&[]);
+    dying
+        .inspect(|it| it.is_ok = true)
+        .expect(&[CrashesUnderOk]);
+    dying
+        .inspect(|it| it.headline = "n2 lost secrets".to_owned())
+        .expect(&[FailureNotShown]);
+    dying
+        .inspect(|it| it.rollback = None)
+        .expect(&[AdviceFailed]);
+    dying
+        .with(|_, it| it.has_returned_on_advice = false)
+        .expect(&[AdviceFailed]);
+    dying
+        .with(|_, it| it.has_returned = true)
+        .expect(&[RolledBackOutsidePlan]);
+}
+
+#[test]
+fn deadlock_is_killed_soon_after_its_stop_timeout() {
+    deadlock(Some(20), 52).expect(&[]);
+    deadlock(Some(20), 80).expect(&[LongHang]);
+    deadlock(Some(120), 150).expect(&[LongHang]);
+    deadlock(None, 52).expect(&[]);
+    deadlock(None, 150).expect(&[LongHang]);
+}
+
+#[test]
+fn operators_stop_only_pauses_the_plan() {
+    let paused = stop(false, true);
+    paused.expect(&[]);
+    stop(true, true).expect(&[StartedAfterStop]);
+    stop(false, false).expect(&[StopIgnored]);
+    paused
+        .with(|_, it| it.quarantined.push("0.3.0".to_owned()))
+        .expect(&[GoodReleaseBlamed]);
+    paused
+        .with(|_, it| it.has_returned = true)
+        .expect(&[GoodReleaseBlamed]);
+    paused.lose(TimeSeries, IN_SOAK).expect(&[UnreportedLoss]);
+    paused.report(NODE, "keys").expect(&[FalseAlarm]);
+}
+
+#[test]
+fn daemon_returns_after_a_full_disk() {
+    crashes().fill_disk(UPDATE, true).expect(&[]);
+    crashes()
+        .fill_disk(UPDATE, false)
+        .expect(&[DaemonStayedDown]);
+}
+
+#[test]
+fn full_disk_excuses_unsaved_points_only_until_the_next_save() {
+    let lost_at = |second| {
+        let crashed =
+            crashes().with(|_, it| it.incidents[0].uptime.end = Duration::from_secs(second));
+        crashed.lose(TimeSeries, IN_SOAK)
+    };
+    lost_at(70).expect(&[UnreportedLoss]);
+    lost_at(70).fill_disk(45, true).expect(&[]);
+    lost_at(100).fill_disk(45, true).expect(&[UnreportedLoss]);
+    lost_at(100).fill_disk(80, true).expect(&[UnreportedLoss]);
+}
+
+#[test]
+fn alarm_needs_a_loss_on_its_node_and_model() {
+    crashes().report(NODE, "keys").expect(&[FalseAlarm]);
+    crashes()
+        .lose(Keys, IN_SOAK)
+        .report(NODE, "keys")
+        .expect(&[]);
+    let repaired = crashes().leave_keys(Remainder::Half, Afterwards::Untouched);
+    repaired.report(NODE, "keys").expect(&[]);
+    repaired.report(0, "keys").expect(&[FalseAlarm]);
+    repaired.report(NODE, "graph").expect(&[FalseAlarm]);
+}
+
+#[test]
+fn emptied_model_is_a_possible_loss_only_if_the_next_process_rewrote_it() {
+    let emptied = |afterwards| crashes().leave_keys(Remainder::NoRecords, afterwards);
+    let untouched = emptied(Afterwards::Untouched);
+    untouched.expect(&[]);
+    untouched
+        .report_as(NODE, "keys", "overwritten")
+        .expect(&[FalseAlarm]);
+    let rewritten = emptied(Afterwards::RewrittenEmpty);
+    rewritten.expect(&[]);
+    rewritten.report_as(NODE, "keys", "overwritten").expect(&[]);
+    for cause in ["restart", "unexplained"] {
+        rewritten
+            .report_as(NODE, "keys", cause)
+            .expect(&[FalseAlarm]);
+    }
+}
+
+#[test]
+fn torn_file_that_was_rewritten_empty_needs_a_report() {
+    let lost = crashes()
+        .leave_keys(Remainder::Nothing, Afterwards::RewrittenEmpty)
+        .lose(Keys, BEFORE_ROLL);
+    lost.note("fewer records: keys: 0 of 5")
+        .expect(&[UnreportedLoss]);
+    lost.report_as(NODE, "keys", "overwritten")
+        .restore(&crashes())
+        .expect(&[]);
+}
+
+#[test]
+fn alarm_that_clients_cannot_refute_needs_a_fault_that_explains_it() {
+    for model in ["vault", "replicated-writes"] {
+        crashes().report(NODE, model).expect(&[]);
+        crashes().report(0, model).expect(&[FalseAlarm]);
+    }
+    crashes()
+        .with(|it, _| it.uses_secrets = false)
+        .report(NODE, "vault")
+        .expect(&[FalseAlarm]);
+    crashes().report(NODE, "users").expect(&[FalseAlarm]);
+    let full = crashes().fill_disk(UPDATE, true);
+    full.report(NODE, "users").expect(&[]);
+    full.report(NODE, "keys").expect(&[FalseAlarm]);
 }

@@ -2,33 +2,41 @@
 //!
 //! | A seed chooses | From |
 //! |---|---|
-//! | Host | systemd, PM2 or the built-in supervisor, in turn. One node, or two that replicate. The restart delay. The failing node may lack `--data-dir` |
+//! | Host | systemd, PM2 or the built-in supervisor. One node, or two that replicate. The restart delay. The failing node may lack `--data-dir` |
 //! | Clients | They write every model throughout. In some rounds they use no secrets |
-//! | Failure | Each of [`FAILURES`] in turn: the release keeps crashing, crashes once or hangs. Its first crash may empty or tear a file |
+//! | Failure | The release keeps crashing, crashes once or hangs. Its first crash may empty or tear a file |
 //! | Moment | Each of [`MOMENTS`] in turn |
 //! | Plan | Each value of `--on-node-failure` |
+//!
+//! Of ten consecutive seeds, three combine these choices freely. The others each have one of the
+//! [`SITUATIONS`], which a free combination would reach too rarely.
+
+mod situations;
 
 use std::fmt;
 use std::time::Duration;
 
 use aegis_updates_testbed::simulation::random::Random;
 
+use self::situations::SITUATIONS;
 use crate::rounds::data::dataset::Dataset;
 use crate::rounds::data::pick;
 use crate::rounds::hosts::script::Manager;
 
-const MANAGERS: [Manager; 3] = [Manager::Systemd, Manager::Pm2, Manager::Supervisor];
+/// The number of seeds after which the situations repeat.
+const CYCLE: usize = 10;
+const MANAGERS: [Manager; 3] = [Manager::Supervisor, Manager::Systemd, Manager::Pm2];
 const MOMENTS: [Moment; 10] = [
-    Moment::Soak,
     Moment::OwnLoss,
     Moment::LaterTurn,
-    Moment::Soak,
+    Moment::OperatorPause,
     Moment::OtherLoss,
     Moment::Canary,
+    Moment::OperatorPauseAfterLoss,
+    Moment::Soak,
     Moment::FailingStatements,
     Moment::Soak,
-    Moment::OperatorPause,
-    Moment::OperatorPauseAfterLoss,
+    Moment::Soak,
 ];
 /// The lengths of the three lists have no common divisor, so every combination occurs.
 const FAILURES: [(Failure, Storage); 7] = [
@@ -67,6 +75,8 @@ pub struct Script {
     /// How long each later process of the release runs before it fails too.
     pub uptime: Duration,
     pub damage: Option<Damage>,
+    /// Before the release fails, the host's disk is full for a while, and the daemon exits.
+    pub fills_disk: bool,
 }
 
 /// The state of the plan when the release fails on the first updated node.
@@ -84,39 +94,69 @@ pub enum Moment {
     OperatorPause,
     /// Like `OwnLoss`, and then the operator has run `plan pause`.
     OperatorPauseAfterLoss,
+    /// The plan has completed.
+    AfterPlan,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Failure {
     KeepsCrashing,
     CrashesOnce,
+    /// The process does not respond, but obeys its stop signal.
     Hangs,
+    /// Only SIGKILL ends the process.
+    Deadlocks,
+    /// The release is good, and the operator stops it through its process manager.
+    OperatorStop,
 }
 
-/// What a crash in the middle of a save leaves of a dataset's file.
+/// The state in which the first crash leaves a dataset's file.
 #[derive(Debug, Clone, Copy)]
 pub struct Damage {
     pub dataset: Dataset,
     pub remainder: Remainder,
-    /// The clients go on writing to that model, so the next process overwrites the damaged file.
-    pub is_overwritten: bool,
+    pub afterwards: Afterwards,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Remainder {
     Nothing,
     Half,
+    /// The clients have deleted every record, so the file is valid and nothing is lost.
+    NoRecords,
+}
+
+/// What the clients make the next process do with that file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Afterwards {
+    Untouched,
+    /// They go on writing records.
+    Refilled,
+    /// They add one record and delete it, which leaves a valid file without records.
+    RewrittenEmpty,
 }
 
 impl Script {
     pub fn new(seed: u64) -> Self {
         let random = &mut Random::new(seed);
-        let moment = MOMENTS[seed as usize % MOMENTS.len()];
+        let cycle = seed as usize / CYCLE;
+        let position = seed as usize % CYCLE;
+        if let Some(situation) = SITUATIONS.get(position) {
+            return situation.script(seed, cycle, random);
+        }
+        let combinations_per_cycle = CYCLE - SITUATIONS.len();
+        let index = cycle * combinations_per_cycle + position - SITUATIONS.len();
+        Self::combination(seed, index, random)
+    }
+
+    /// Returns the combination of manager, moment and failure that has this index.
+    fn combination(seed: u64, index: usize, random: &mut Random) -> Self {
+        let moment = MOMENTS[index % MOMENTS.len()];
         let needs_peer = matches!(
             moment,
             Moment::LaterTurn | Moment::OtherLoss | Moment::Canary
         );
-        let (failure, storage) = FAILURES[seed as usize % FAILURES.len()];
+        let (failure, storage) = FAILURES[index % FAILURES.len()];
         let failure = match failure {
             // A second crash within a minute already makes the node unhealthy.
             Failure::CrashesOnce if moment.follows_own_crash() => Failure::KeepsCrashing,
@@ -133,7 +173,11 @@ impl Script {
         let damage = Damage {
             dataset: pick(random, &datasets),
             remainder: pick(random, &[Remainder::Nothing, Remainder::Half]),
-            is_overwritten: random.percent(40),
+            afterwards: if random.percent(40) {
+                Afterwards::Refilled
+            } else {
+                Afterwards::Untouched
+            },
         };
         // With `pause`, a plan that is already paused would show nothing new.
         let on_node_failure =
@@ -144,7 +188,7 @@ impl Script {
             };
         Self {
             seed,
-            manager: MANAGERS[seed as usize % MANAGERS.len()],
+            manager: MANAGERS[index % MANAGERS.len()],
             nodes: if needs_peer || random.percent(40) {
                 2
             } else {
@@ -158,6 +202,7 @@ impl Script {
             failure,
             uptime: Duration::from_millis(random.between(2_500, 5_000)),
             damage: (storage == Storage::Damaged).then_some(damage),
+            fills_disk: false,
         }
     }
 
@@ -227,6 +272,9 @@ impl fmt::Display for Script {
         }
         if !self.uses_secrets {
             f.write_str(", no secrets")?;
+        }
+        if self.fills_disk {
+            f.write_str(", full disk")?;
         }
         self.damage
             .map_or(Ok(()), |damage| write!(f, ", {damage:?}"))
