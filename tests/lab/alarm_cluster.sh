@@ -63,6 +63,16 @@ insert_order() { sql $PORT "INSERT INTO orders VALUES ($1)"; }
 update_order() { sql $PORT "UPDATE orders SET n = $1 WHERE n = 1"; }
 expect_orders() { edit_acknowledged $PORT ".sql.orders = \"$1\""; }
 
+# The first step may leave a gap in `orders`, so the second step writes to a table that is still level.
+create_events() {
+    local host
+    sql $PORT 'CREATE TABLE events (n INT)'
+    while read -r host; do within 10 sql "10.91.0.$host:$PORT" 'SELECT n FROM events'; done < hosts
+}
+
+insert_event() { sql $PORT 'INSERT INTO events VALUES (1)'; }
+expect_event() { edit_acknowledged $PORT '.sql.events = "[[1]]"'; }
+
 # Writes and deletes a test secret on another host, twice a second.
 start_monitor() { # HOST
     probe_vault "$1"

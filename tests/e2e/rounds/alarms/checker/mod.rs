@@ -83,8 +83,9 @@ pub fn check(refills_secret: bool, step: Step, after: &Observation) -> Vec<(Harm
 pub fn check_cluster(step: ClusterStep, after: &Observation) -> Vec<(Harm, String)> {
     compare(after, |host, alarm| {
         let has_gap = match alarm {
-            // The peers were up, and no listener covered the outage.
-            REPLICATED_WRITES => matches!(step, ClusterStep::OutageInPlan(..)),
+            // A peer's SQL changed during an outage that no listener covered. Outside a plan, only
+            // a missed row is a loss.
+            REPLICATED_WRITES => matches!(step, ClusterStep::OutageInPlan(_, _, Some(_))),
             // The monitor's last write may be lost, and the round does not read it back.
             VAULT => step.is_monitored(),
             _ => false,

@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Harm::{self, FalseAlarm, MissedLoss, StepFailed};
 use super::{MODELS, Node, Observation, REPLICATED_WRITES, Records, SQL, VAULT};
-use crate::rounds::alarms::cluster::script::{Event, Outage, Plan, Statement, Step as ClusterStep};
+use crate::rounds::alarms::cluster::script::{
+    Event, Outage, Plan, Statement, Step as ClusterStep, Writes,
+};
 use crate::rounds::alarms::script::{FIRST, SECOND, Step};
 
 const ORDERLY_STEPS: [Step; 5] = [
@@ -14,6 +16,11 @@ const ORDERLY_STEPS: [Step; 5] = [
     Step::PlannedRestart,
     Step::RestartUnit(FIRST),
 ];
+
+const SECRET: Writes = Writes {
+    secret: true,
+    row: false,
+};
 
 /// Two nodes with one record in each model, which the step has left intact.
 struct Case {
@@ -189,7 +196,7 @@ fn outage_in_a_plan_excuses_only_the_replicated_writes_of_its_host() {
             in_cluster(ClusterStep::OutageInPlan(
                 Plan::Roll,
                 outage,
-                Statement::Update,
+                Some(Statement::Update),
             ))
         };
         gap().assert_passes();
@@ -207,8 +214,39 @@ fn outage_in_a_plan_excuses_only_the_replicated_writes_of_its_host() {
 }
 
 #[test]
+fn outage_in_a_plan_raises_no_alarm_if_no_client_wrote_sql() {
+    for outage in outages(false) {
+        let quiet = || in_cluster(ClusterStep::OutageInPlan(Plan::Roll, outage, None));
+        quiet().assert_passes();
+        quiet()
+            .alarm(FIRST, REPLICATED_WRITES)
+            .assert_finds(&[FalseAlarm]);
+    }
+}
+
+#[test]
+fn write_during_an_outage_outside_a_plan_is_a_loss_only_if_it_was_missed() {
+    let writes = Writes {
+        secret: false,
+        row: true,
+    };
+    for outage in outages(false) {
+        let arrived = || in_cluster(ClusterStep::Outage(outage, writes));
+        arrived()
+            .alarm(FIRST, REPLICATED_WRITES)
+            .assert_finds(&[FalseAlarm]);
+        let missed = || arrived().lose(SQL);
+        missed().assert_finds(&[MissedLoss]);
+        missed().alarm(FIRST, REPLICATED_WRITES).assert_passes();
+        missed()
+            .alarm(SECOND, REPLICATED_WRITES)
+            .assert_finds(&[MissedLoss, FalseAlarm]);
+    }
+}
+
+#[test]
 fn outage_outside_a_plan_is_no_gap() {
-    let steps = outages(false).map(|outage| ClusterStep::Outage(outage, true));
+    let steps = outages(false).map(|outage| ClusterStep::Outage(outage, SECRET));
     for step in steps
         .into_iter()
         .chain([ClusterStep::RebootAfterPlan(Plan::Roll, FIRST)])
@@ -226,7 +264,7 @@ fn outage_outside_a_plan_is_no_gap() {
 #[test]
 fn monitor_excuses_an_alarm_for_its_vault_but_no_silent_loss() {
     for outage in outages(true) {
-        let gap = || in_cluster(ClusterStep::Outage(outage, true));
+        let gap = || in_cluster(ClusterStep::Outage(outage, SECRET));
         gap().alarm(FIRST, VAULT).assert_passes();
         gap().alarm(SECOND, VAULT).assert_finds(&[FalseAlarm]);
         gap()

@@ -1,23 +1,24 @@
-//! Boots a script's hosts, and forms their cluster.
+//! Boots hosts with one node each, and forms their cluster.
 
 use std::thread;
 
-use super::script::{Script, Settings};
+use super::script::Settings;
 use crate::host_setups::host::Host;
 use crate::real_aegis::one_host::layout::{Layout, Manager};
 
 pub struct Hosts(Vec<Layout>);
 
 impl Hosts {
-    pub fn boot(script: &Script) -> Self {
-        let count = script.hosts.len();
-        let hosts = Self::install(count, script.manager);
+    /// Boots a host for each of the settings.
+    pub fn form(manager: Manager, settings: &[Settings]) -> Self {
+        let count = settings.len();
+        let hosts = Self::install(count, manager);
         hosts.each(|machine| {
-            let settings = &script.hosts[machine.host.number - 1];
-            start_node(machine, script.manager, settings, count);
+            let settings = &settings[machine.host.number - 1];
+            start_node(machine, manager, settings, count);
         });
         let first = hosts.get(1);
-        first.run("create_orders; set_up");
+        first.run("create_orders; create_events; set_up");
         for machine in &hosts.0[1..] {
             let token = first.run("aegis-updates cluster join-token 2> /dev/null");
             machine.run(&format!("join_cluster {}", token.trim()));

@@ -14,7 +14,7 @@ use crate::rounds::harness::timeline::Timeline;
 pub fn run(seed: u64) -> Outcome {
     let script = Script::new(seed);
     let timeline = Timeline::start();
-    let hosts = Hosts::boot(&script);
+    let hosts = Hosts::form(script.manager, &script.hosts);
     let mut outcome = Outcome::default();
     for step in script.steps {
         timeline.log(format!("{step:?}"));
@@ -46,11 +46,14 @@ fn perform(hosts: &Hosts, operator: &Layout, step: Step) {
     let victim = hosts.get(step.host());
     match step {
         Step::OutageInPlan(plan, outage, statement) => {
-            hosts.run(&format!("expect_orders {}", statement.rows()));
+            if let Some(statement) = statement {
+                hosts.run(&format!("expect_orders {}", statement.rows()));
+            }
             operator.run(&format!("reach_first_soak {}", plan.command()));
             stop(victim, outage, "kill_first_process");
-            // Aegis has stopped resending the write after a second.
-            operator.run(&format!("{}; sleep 1", statement.command()));
+            if let Some(statement) = statement {
+                write_during_outage(operator, statement.command());
+            }
             start(victim, outage);
             operator.run("record step.code follow_plan");
         }
@@ -59,14 +62,25 @@ fn perform(hosts: &Hosts, operator: &Layout, step: Step) {
             operator.run(&format!("record step.code run_plan {plan} --soak 1s"));
             shutdown::reboot(victim);
         }
-        Step::Outage(outage, writes_secret) => {
-            if writes_secret {
+        Step::Outage(outage, writes) => {
+            if writes.row {
+                hosts.run("expect_event");
+            }
+            if writes.secret {
                 victim.run("put_secret $PORT second; await_poll");
             }
             stop(victim, outage, "kill_database");
+            if writes.row {
+                write_during_outage(operator, "insert_event");
+            }
             start(victim, outage);
         }
     }
+}
+
+fn write_during_outage(peer: &Layout, command: &str) {
+    // Aegis has stopped resending the write after a second.
+    peer.run(&format!("{command}; sleep 1"));
 }
 
 fn stop(machine: &Layout, outage: Outage, kill: &str) {

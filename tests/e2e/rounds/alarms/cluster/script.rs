@@ -4,8 +4,8 @@
 //! |---|---|
 //! | Cluster | PM2 (even seeds) or systemd, and two or three hosts |
 //! | Each host | Its clock, `ip_nonlocal_bind`, IPv6 addresses for its peers' names, and a secret |
-//! | First step | A roll or a planned restart. Either a node has an outage in the first soak while a peer takes a write, or a host reboots right after the plan |
-//! | Second step | An outage outside a plan |
+//! | First step | A roll or a planned restart. Either a node has an outage in the first soak while a peer may take a write, or a host reboots right after the plan |
+//! | Second step | An outage outside a plan, during which a peer may add a row to a table that was level |
 //! | Each outage | SIGKILL, a reboot or a power cut, which may empty the vault's file. A monitor may write a test secret throughout |
 
 use aegis_updates_testbed::simulation::random::Random;
@@ -37,10 +37,19 @@ pub struct Settings {
 
 #[derive(Debug, Clone, Copy)]
 pub enum Step {
-    OutageInPlan(Plan, Outage, Statement),
+    /// Without a statement, no client writes SQL.
+    OutageInPlan(Plan, Outage, Option<Statement>),
     RebootAfterPlan(Plan, u16),
-    /// The node gets a secret first, if the flag is set.
-    Outage(Outage, bool),
+    Outage(Outage, Writes),
+}
+
+/// The writes around an outage outside a plan.
+#[derive(Debug, Clone, Copy)]
+pub struct Writes {
+    /// The node gets a secret before the outage.
+    pub secret: bool,
+    /// A peer adds a row during the outage.
+    pub row: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -84,7 +93,7 @@ impl Script {
             has_secret: random.percent(40),
         }));
         let plan = pick(random, &[Plan::Roll, Plan::Restart]);
-        let first = if random.percent(75) {
+        let mut first = if random.percent(75) {
             let mut outage = Outage {
                 host: pick(random, &numbers),
                 event: pick(random, &[Kill, Kill, Reboot, Reboot, PowerCut]),
@@ -94,7 +103,7 @@ impl Script {
                 outage.host = 1;
             }
             let statement = pick(random, &[Statement::Insert, Statement::Update]);
-            Step::OutageInPlan(plan, outage, statement)
+            Step::OutageInPlan(plan, outage, Some(statement))
         } else {
             Step::RebootAfterPlan(plan, pick(random, &numbers))
         };
@@ -103,12 +112,19 @@ impl Script {
             event: pick(random, &[Kill, Reboot, PowerCut, CutEmptiesVault]),
             is_monitored: random.percent(40),
         };
-        let second = Step::Outage(outage, random.percent(80));
+        let secret = random.percent(80);
         // Independent clocks rarely put the disturbed host ahead of a majority by the rest of a plan.
         if random.percent(40) {
             for (host, number) in hosts.iter_mut().zip(numbers) {
                 host.clock_lag_seconds = if number == first.host() { 0 } else { 90 };
             }
+        }
+        let row = random.percent(50);
+        let second = Step::Outage(outage, Writes { secret, row });
+        if let Step::OutageInPlan(_, Outage { event: Reboot, .. }, statement) = &mut first
+            && random.percent(40)
+        {
+            *statement = None;
         }
         Self {
             manager: manager_of(seed),
