@@ -24,6 +24,8 @@ use crate::{packages, selection};
 /// Debian installs ufw disabled. The tests enable it only on the lab's hosts.
 const UFW: packages::Tool = ("ufw", "ufw");
 
+const SSH_SERVER: packages::Tool = ("sshd", "openssh-server");
+
 /// The HTTP library of `tests/lab/clients.py`.
 pub const PYTHON_REQUESTS: packages::Tool = (
     "/usr/lib/python3/dist-packages/requests",
@@ -40,7 +42,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             return run_tests(&format!("lab {manager} --data"));
         }
         ["setups"] => {
-            packages::install_missing(&[UFW, PYTHON_REQUESTS])?;
+            packages::install_missing(&[UFW, PYTHON_REQUESTS, SSH_SERVER])?;
             return run_tests("lab setups");
         }
         ["upgrade"] => return test_package_upgrade(),
@@ -94,10 +96,7 @@ fn test_waiting_balancers() -> Result<(), Failure> {
 }
 
 fn test_ansible_role() -> Result<(), Failure> {
-    packages::install_missing(&[
-        ("ansible-playbook", "ansible-core"),
-        ("sshd", "openssh-server"),
-    ])?;
+    packages::install_missing(&[("ansible-playbook", "ansible-core"), SSH_SERVER])?;
     let build_env = lab_env()?;
     let package = package_to_test(&build_env)?;
     run(lab_script(&build_env, "ansible.sh")

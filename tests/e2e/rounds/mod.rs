@@ -15,7 +15,7 @@
 //! - Every fifth round runs behind HAProxy.
 //! - Some releases are irreversible, and their rollback must be rejected.
 
-mod alarms;
+pub mod alarms;
 mod approvals;
 mod background;
 mod callers;
