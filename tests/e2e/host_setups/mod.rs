@@ -12,6 +12,7 @@ pub mod host;
 mod http_api;
 mod interrupted_stop;
 mod mishaps;
+mod patching;
 mod power_cuts;
 mod privileges;
 mod settings;
