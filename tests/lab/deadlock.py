@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Usage: deadlock.py PID
 
 Stops every thread of a process, as a deadlock would: it handles no signal, and only SIGKILL ends it.
