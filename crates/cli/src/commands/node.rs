@@ -206,6 +206,7 @@ const NODE: &[Column<Node>] = columns![Node:
     "in progress" in_hand, "plan" in_hand_of, "activity" doing, "step" step,
     "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.daemon_version, "drifted" drifted,
     "observe-only" watched, "marked down" marked_down,
+    "crashes last hour" remarks.recent_crashes,
     "health error" remarks.unhealthy_reason, "pending changes" remarks.pending_changes, "attention" remarks.problem,
     "missing data" remarks.data.missing as node_data::describe_models, "lost data" losses as node_data::describe_losses,
 ];

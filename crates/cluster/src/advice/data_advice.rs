@@ -213,7 +213,7 @@ fn missing_wait(state: &State, view: &ClusterView, name: &NodeName) -> Option<Wa
 }
 
 /// Returns whether the plan is running and has not finished with this node.
-fn will_restart(plan: &Plan, name: &NodeName) -> bool {
+pub(super) fn will_restart(plan: &Plan, name: &NodeName) -> bool {
     let Some(progress) = plan.nodes.get(name) else {
         return false;
     };

@@ -12,7 +12,7 @@ use aegis_updates_model::plans::strategy::OnNodeFailure;
 use super::paused;
 use super::remedy::Remedy;
 use super::wait::Wait;
-use super::wait_reasons::{self, NOT_ROLLED_BACK};
+use super::wait_reasons::{self, NOT_ROLLED_BACK, REPEATED_CRASHES};
 use crate::state_machine::commands::plan::roll_back_plan::targets;
 use crate::state_machine::state::State;
 
@@ -137,7 +137,9 @@ pub(super) fn crash_waits(state: &State, waits: &[Wait]) -> Vec<Wait> {
     };
     let is_reported = |name: &NodeName| {
         let mut waits = waits.iter();
-        waits.any(|it| it.code == NOT_ROLLED_BACK && it.subject.as_deref() == Some(name.as_str()))
+        waits.any(|it| {
+            [NOT_ROLLED_BACK, REPEATED_CRASHES].contains(&it.code.as_str()) && it.is_about(name)
+        })
     };
     let nodes = plan.nodes.iter();
     let crashed = nodes.filter(|(name, progress)| progress.crashes > 0 && !is_reported(name));

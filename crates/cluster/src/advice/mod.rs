@@ -24,6 +24,7 @@ mod outage;
 mod paused;
 pub mod quorum;
 pub(crate) mod remedy;
+mod repeated_crashes;
 mod replaced_binaries;
 pub mod repository_expiry;
 pub mod restored_policy;

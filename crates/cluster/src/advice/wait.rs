@@ -20,6 +20,9 @@ pub struct Wait {
     pub kind: WaitKind,
     /// The node or plan that the condition applies to.
     pub subject: Option<String>,
+    /// The other nodes that the condition applies to, if it covers several.
+    #[serde(default)]
+    pub other_subjects: Vec<String>,
     /// The plan that is waiting. Set if several plans are active.
     #[serde(default)]
     pub plan: Option<PlanId>,
@@ -111,6 +114,7 @@ impl Wait {
             code: code.to_owned(),
             kind,
             subject,
+            other_subjects: Vec::new(),
             plan: None,
             detail: detail.into(),
             for_ms: None,
@@ -134,6 +138,12 @@ impl Wait {
     /// Creates a condition on which an operator can act, but does not have to.
     pub fn offer(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         Self::new(WaitKind::Offer, code, Some(subject.to_string()), detail)
+    }
+
+    /// Returns whether the condition applies to this node.
+    pub fn is_about(&self, node: &NodeName) -> bool {
+        let mut subjects = self.subject.iter().chain(&self.other_subjects);
+        subjects.any(|subject| subject == node.as_str())
     }
 
     /// Returns whether the condition is a safety check that blocks a plan.

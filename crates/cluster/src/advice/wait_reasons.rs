@@ -41,6 +41,8 @@ pub const DATA_LOST: &str = "data_lost";
 pub const DATA_LOSS_PENDING: &str = "data_loss_pending";
 /// The code of the wait for a failing node that is not being rolled back.
 pub(crate) const NOT_ROLLED_BACK: &str = "not_rolled_back";
+/// The code of the wait for the nodes whose database keeps crashing.
+pub(super) const REPEATED_CRASHES: &str = "repeated_crashes";
 pub(super) const DATABASE_DOWN: &str = "database_down";
 pub(super) const DRIFTED: &str = "drifted";
 pub(super) const HOST_TROUBLE: &str = "host_trouble";

@@ -13,7 +13,7 @@ use aegis_updates_cluster::state_machine::state::State;
 use aegis_updates_model::access::principal::{Principal, Role};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::status::{LossCause, LostData};
-use aegis_updates_model::fleet::view::Liveness;
+use aegis_updates_model::fleet::view::{ClusterView, Liveness, Sample};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::review::{REVIEW_PAUSE, Review, Risk};
 use aegis_updates_model::plans::{plan, progress};
@@ -471,4 +471,49 @@ fn rollback_estimate_has_the_slowest_rehearsal_and_every_restart() {
     let typical_ms = estimate_ms(0, 5_000);
     assert_eq!(estimate_ms(10_000, 5_000), typical_ms + 30_000);
     assert_eq!(estimate_ms(0, 12_000), typical_ms + 3 * 7_000);
+}
+
+/// Returns the leader's summary after `change` has edited its state and its view.
+fn summary_with(world: &World, change: impl FnOnce(&mut State, &mut ClusterView)) -> Summary {
+    let leader = world.log.leader.unwrap();
+    let mut state = world.member(leader).state.clone();
+    let mut view = world.view(leader);
+    change(&mut state, &mut view);
+    let hosts = view.hosts.clone().into_iter();
+    let inputs = SummaryInputs {
+        cluster: "c".to_owned(),
+        hosts: hosts.map(|(name, host)| (name, host.into())).collect(),
+        waits: explain(&state, &view),
+        has_leader: true,
+        peer_error: None,
+        wall_ms: state.head.clock.wall_ms,
+    };
+    let state_read = StateRead {
+        state: Arc::new(state),
+        stale_ms: None,
+    };
+    Summary::new(&state_read, inputs)
+}
+
+fn edit_samples(view: &mut ClusterView, edit: impl Fn(&mut Sample)) {
+    for host in view.hosts.values_mut() {
+        let Liveness::Recent { sample, .. } = &mut host.liveness else {
+            panic!("the host should have a recent sample");
+        };
+        edit(Arc::make_mut(sample));
+    }
+}
+
+#[test]
+fn repeated_crashes_of_healthy_databases_are_the_headline() {
+    let world = rolled_back();
+    for (crashes, verdict) in [(1, Verdict::Ok), (2, Verdict::Attention)] {
+        let summary = summary_with(&world, |_, view| {
+            edit_samples(view, |it| it.remarks.recent_crashes = crashes);
+        });
+        assert_eq!(summary.verdict, verdict);
+        let headline = screen(&summary, false).remove(0);
+        let is_named = headline.contains("n1, n2, n3 have crashed a total of 6 times");
+        assert_eq!(is_named, crashes == 2, "{headline}");
+    }
 }

@@ -32,7 +32,7 @@ use super::remedy::Remedy;
 use super::wait_reasons::{DATABASE_DOWN, DRIFTED, HOST_TROUBLE, Help, Wait, WaitKind};
 use super::{
     data_advice, degraded, delays, down_hosts, failed_nodes, group_problems, outage, paused,
-    replaced_binaries, unreadable_data, wait_reasons,
+    repeated_crashes, replaced_binaries, unreadable_data, wait_reasons,
 };
 use crate::decision::ca_rotation::lagging_members;
 use crate::decision::decide::decide;
@@ -79,7 +79,9 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     data_advice::add_waits(state, view, &mut waits);
     unreadable_data::add_waits(state, view, &mut waits);
     // A failure precedes the losses and the pause that it has caused.
-    waits.splice(0..0, failed_nodes::waits(state, view));
+    let failures = Vec::from_iter(failed_nodes::waits(state, view));
+    let crashes = repeated_crashes::waits(state, view, &failures);
+    waits.splice(0..0, failures.into_iter().chain(crashes));
     // A missing primary precedes the replication problems that it causes.
     waits.splice(0..0, super::handover::missing_leader(state, view));
     // A disk fault comes first, because it causes the host's other problems.

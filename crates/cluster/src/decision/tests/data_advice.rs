@@ -28,19 +28,19 @@ use crate::advice::remedy::Remedy;
 use crate::advice::wait::{Wait, WaitKind};
 use crate::state_machine::commands::{CancelPlan, Command, ExecutePlan, RollBackPlan};
 
-const PAUSED: Status = Status::Paused {
+pub(super) const PAUSED: Status = Status::Paused {
     direction: Direction::Forward,
     quorum_lost: false,
 };
 
-fn sample(fixture: &mut Fixture, number: u64) -> &mut Sample {
+pub(super) fn sample(fixture: &mut Fixture, number: u64) -> &mut Sample {
     let Liveness::Recent { sample, .. } = &mut fixture.host(number).liveness else {
         panic!("the host should have a recent sample");
     };
     Arc::make_mut(sample)
 }
 
-fn set_running(fixture: &mut Fixture, number: u64, binary: &str) {
+pub(super) fn set_running(fixture: &mut Fixture, number: u64, binary: &str) {
     let digest = Some(Digest::of(binary.as_bytes()));
     let version = Some(if binary == "old" { "1.0.0" } else { "1.1.0" }.to_owned());
     let sample = sample(fixture, number);
@@ -54,7 +54,7 @@ fn set_running(fixture: &mut Fixture, number: u64, binary: &str) {
     };
 }
 
-fn cluster(nodes: u64, status: Status) -> Fixture {
+pub(super) fn cluster(nodes: u64, status: Status) -> Fixture {
     let mut fixture = Fixture::with_nodes(nodes);
     fixture.state.head.plans_created = 1;
     fixture.plan().status = status;
@@ -66,7 +66,7 @@ fn cluster(nodes: u64, status: Status) -> Fixture {
 }
 
 /// Leaves the node failed on `binary`, with a slot and an idle host.
-fn fail(fixture: &mut Fixture, number: u64, binary: &str) {
+pub(super) fn fail(fixture: &mut Fixture, number: u64, binary: &str) {
     set_running(fixture, number, binary);
     fixture.give_slot(number);
     fixture.progress(number).permitted = true;
@@ -106,14 +106,14 @@ fn wait(fixture: &Fixture, code: &str) -> Wait {
     found.unwrap_or_else(|| panic!("{waits:#?}")).clone()
 }
 
-fn commands(wait: &Wait) -> Vec<&str> {
+pub(super) fn commands(wait: &Wait) -> Vec<&str> {
     let commands = wait.help.iter().map(|help| help.command.as_str());
     commands
         .map(|command| command.trim_start_matches("aegis-updates "))
         .collect()
 }
 
-fn rollback() -> Command {
+pub(super) fn rollback() -> Command {
     Command::RollBackPlan(RollBackPlan {
         plan: PLAN,
         nodes: None,
@@ -122,7 +122,7 @@ fn rollback() -> Command {
 }
 
 /// Stages the second plan on all of its nodes, and returns the node that the leader then grants.
-fn first_granted(fixture: &mut Fixture) -> Option<String> {
+pub(super) fn first_granted(fixture: &mut Fixture) -> Option<String> {
     let plan = fixture.state.plans.get_mut(&PlanId(2)).unwrap();
     let names: Vec<_> = plan.nodes.keys().cloned().collect();
     for name in names {

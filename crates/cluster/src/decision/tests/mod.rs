@@ -22,6 +22,7 @@ mod revert;
 
 mod group;
 mod quorum;
+mod repeated_crashes;
 mod replaced_binaries;
 mod replication;
 

@@ -164,10 +164,9 @@ pub(super) fn stopped_daemon_findings(
 pub(super) async fn check_status(config: &Config) -> Option<String> {
     let summary: Summary = local_client(config, None)?.summary().await.ok()?;
     let mut waits = summary.waits.into_iter();
-    let is_about_node = |wait: &Wait| wait.subject.as_deref() == Some(config.node.name.as_str());
     Some(
         waits
-            .find(|wait| wait.kind == WaitKind::NeedsPerson && is_about_node(wait))?
+            .find(|wait| wait.kind == WaitKind::NeedsPerson && wait.is_about(&config.node.name))?
             .detail,
     )
 }

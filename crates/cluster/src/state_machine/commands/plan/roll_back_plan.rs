@@ -278,7 +278,7 @@ pub(crate) fn failed_rollback_target<'a>(
 }
 
 /// Returns the newest update that took this node out of service.
-fn newest_update_of<'a>(state: &'a State, name: &NodeName) -> Option<&'a Plan> {
+pub(crate) fn newest_update_of<'a>(state: &'a State, name: &NodeName) -> Option<&'a Plan> {
     let mut plans = state.plans_newest_first();
     plans.find(|plan| plan.is_update() && plan.nodes.get(name).is_some_and(|node| node.permitted))
 }
