@@ -354,6 +354,7 @@ impl Plan {
     /// Describes the plan's losses and how to acknowledge them, if it has any.
     pub fn describe_losses(&self) -> Option<String> {
         let (first, losses) = self.losses.first_key_value()?;
+        let headline = LostData::headline(losses);
         let losses = Vec::from_iter(losses.iter().map(ToString::to_string)).join("; ");
         let others = Vec::from_iter(self.losses.keys().skip(1).map(NodeName::as_str));
         let others = match others.is_empty() {
@@ -361,7 +362,7 @@ impl Plan {
             false => format!(". Do the same for {}", format_names(&others)),
         };
         Some(format!(
-            "a loss of data was reported on {first}: {losses}. Repair or review it (see \
+            "{headline} was reported on {first}: {losses}. Repair or review it (see \
              docs/runbooks/missing-data.md), then run `aegis-updates node acknowledge-loss {first}`{others}"
         ))
     }

@@ -108,7 +108,7 @@ async fn outage_without_a_listener_is_reported(aegis: &mut AegisCluster) {
     assert_output(&run(aegis, "node acknowledge-loss n2").await, 0, &[]);
     let undrained = run(aegis, "node undrain n2").await;
     // A loss that is acknowledged before the host has seen the outage end is reported again.
-    let is_repeated = String::from_utf8_lossy(&undrained.stderr).contains("a loss of data");
+    let is_repeated = String::from_utf8_lossy(&undrained.stderr).contains("loss of data");
     assert_output(&undrained, if is_repeated { 13 } else { 0 }, &[]);
     if is_repeated {
         assert_output(&run(aegis, "node acknowledge-loss n2").await, 0, &[]);

@@ -32,8 +32,12 @@ use crate::state_machine::state::State;
 
 /// The code of the wait for a node that is out of rotation because it lacks data.
 const DATA_MISSING: &str = "data_missing";
+const RUNBOOK: &str = "docs/runbooks/missing-data.md";
 
 /// Puts the waits for missing and lost data before all others. No plan or other wait hides them.
+///
+/// Only a database that is down precedes the losses. It is their likely cause, and no loss can be
+/// repaired until it is back.
 pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>) {
     let nodes = || state.nodes.values();
     let missing = nodes().filter_map(|node| missing_wait(state, view, &node.name));
@@ -43,8 +47,14 @@ pub(super) fn add_waits(state: &State, view: &ClusterView, waits: &mut Vec<Wait>
         !matches!(wait.code.as_str(), HOST_TROUBLE | "out_of_balancer")
             || missing.iter().all(|other| other.subject != wait.subject)
     });
-    let lost = nodes().filter_map(|node| lost_wait(state, view, node));
-    waits.splice(0..0, missing.into_iter().chain(lost));
+    let mut with_losses = Vec::from_iter(nodes().filter(|node| !node.losses.is_empty()));
+    with_losses.sort_by_key(|node| !node.losses.iter().any(LostData::is_certain));
+    let lost = with_losses
+        .iter()
+        .filter_map(|node| lost_wait(state, view, node));
+    let is_cause = |wait: &mut Wait| wait.code == DATABASE_DOWN && !with_losses.is_empty();
+    let down = Vec::from_iter(waits.extract_if(.., is_cause));
+    waits.splice(0..0, missing.into_iter().chain(down).chain(lost));
     for name in state.nodes.keys() {
         if let Some(sample) = sample(view, name)
             && let Some(cause) = sample.remarks.fence_cause
@@ -87,55 +97,92 @@ pub(super) fn pending_waits(view: &ClusterView) -> impl Iterator<Item = Wait> {
 }
 
 /// Describes the node's unacknowledged losses, if it has any.
+///
+/// The restore of a possible loss comes last, because it would bring back records that clients may
+/// have deleted.
 pub(super) fn lost_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     if node.losses.is_empty() {
         return None;
     }
     let name = &node.name;
-    let losses: Vec<String> = node.losses.iter().map(ToString::to_string).collect();
-    let is_certain =
-        |loss: &LostData| matches!(loss.cause, LossCause::Restart | LossCause::StoreFull);
-    let verb = if node.losses.iter().any(is_certain) {
-        "lost"
-    } else {
-        "may have lost"
+    let (certain, possible): (Vec<_>, Vec<_>) = node.losses.iter().partition(|it| it.is_certain());
+    let verb = match certain.is_empty() {
+        true => "may have lost",
+        false => "lost",
     };
-    let detail = format!("{name} {verb} data: {}", losses.join("; "));
-    let restores = restore_help(state, view, node);
-    let when = if !restores.is_empty() {
-        "after you have repaired or reviewed every loss (see docs/runbooks/missing-data.md)"
-    } else if node.losses.iter().all(|loss| loss.model == "vault") {
-        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows), then"
-    } else if node.losses.iter().any(|loss| loss.model == "vault") {
-        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows) and review the other losses, then"
-    } else if node
-        .losses
-        .iter()
-        .all(|loss| loss.cause == LossCause::Restart)
-    {
-        // The previous binary does not read them from the files either (R12).
-        "a rollback does not recover these records; write them again, then"
-    } else if node
-        .losses
-        .iter()
-        .all(|loss| loss.model == REPLICATED_WRITES)
-    {
-        "compare and repair its tables (see docs/runbooks/missing-data.md), then"
-    } else {
-        "after you have reviewed the loss (see docs/runbooks/missing-data.md)"
+    let losses = Vec::from_iter(certain.iter().chain(&possible).map(ToString::to_string));
+    let mut detail = format!("{name} {verb} data: {}", losses.join("; "));
+    // More crashes have a wait of their own.
+    if sample(view, name).is_some_and(|it| it.remarks.recent_crashes == 1) {
+        detail += "; its database has crashed once in the last hour";
+    }
+    let certain = BTreeSet::from_iter(certain.iter().map(|it| it.model.as_str()));
+    let possible = &BTreeSet::from_iter(possible.iter().map(|it| it.model.as_str())) - &certain;
+    let restores = restore_help(state, view, name, &certain, "");
+    let condition = " instead, if clients did not delete the records";
+    let optional_restores = restore_help(state, view, name, &possible, condition);
+    let when = match restores.is_empty() {
+        true => review_advice(view, node),
+        false => format!("after you have repaired or reviewed every loss (see {RUNBOOK})"),
     };
     let mut wait = Wait::needs_operator(DATA_LOST, name, detail);
     wait.help = restores;
-    Some(wait.help(when, format!("aegis-updates node acknowledge-loss {name}")))
+    wait = wait.help(when, format!("aegis-updates node acknowledge-loss {name}"));
+    wait.help.extend(optional_restores);
+    Some(wait)
 }
 
-/// Suggests restoring the models that a crash has damaged, from the copies that precede it.
-fn restore_help(state: &State, view: &ClusterView, node: &Node) -> Vec<Help> {
-    let name = &node.name;
+/// Returns what an operator does before acknowledging losses that need no restore.
+fn review_advice(view: &ClusterView, node: &Node) -> String {
+    let losses = || node.losses.iter();
+    if let Some(step) = secrets_advice(view, node) {
+        match losses().all(|it| it.model == "vault") {
+            true => format!("{step}, then"),
+            false => format!("{step} and review the other losses, then"),
+        }
+    } else if losses().all(|it| it.cause == LossCause::Restart) {
+        // The previous binary does not read them from the files either (R12).
+        "a rollback does not recover these records; write them again, then".to_owned()
+    } else if losses().all(|it| it.model == REPLICATED_WRITES) {
+        format!("compare and repair its tables (see {RUNBOOK}), then")
+    } else if losses().any(LostData::is_certain) {
+        format!("after you have reviewed the loss (see {RUNBOOK})")
+    } else {
+        format!("check whether your applications miss any records (see {RUNBOOK}), then")
+    }
+}
+
+/// Returns how to repair the node's loss of secrets, if it has one.
+fn secrets_advice(view: &ClusterView, node: &Node) -> Option<String> {
+    let losses = Vec::from_iter(node.losses.iter().filter(|it| it.model == "vault"));
+    if losses.is_empty() {
+        return None;
+    }
+    let step = if losses.iter().any(|it| it.is_certain()) {
+        "enter the lost secrets again"
+    } else {
+        "check the secrets that clients changed just before the restart"
+    };
+    let has_list = sample(view, &node.name).is_some_and(|it| it.remarks.data.lists_lost_secrets);
+    Some(match has_list {
+        true => format!("{step} (`aegis-updates doctor` on its host lists those that it knows)"),
+        false => step.to_owned(),
+    })
+}
+
+/// Suggests restoring those of the `lost` models that a crash has damaged, from the copies that
+/// precede it. `condition` follows the purpose of each restore.
+fn restore_help(
+    state: &State,
+    view: &ClusterView,
+    name: &NodeName,
+    lost: &BTreeSet<&str>,
+    condition: &str,
+) -> Vec<Help> {
     let restorable = sample(view, name).map(|it| &it.remarks.data.restorable);
     let mut models_by_copy: BTreeMap<&CopyId, Vec<&String>> = BTreeMap::new();
     for (model, copy) in restorable.into_iter().flatten() {
-        if node.losses.iter().any(|loss| loss.model == *model) {
+        if lost.contains(model.as_str()) {
             models_by_copy.entry(copy).or_default().push(model);
         }
     }
@@ -150,7 +197,8 @@ fn restore_help(state: &State, view: &ClusterView, node: &Node) -> Vec<Help> {
     let failing = Vec::from_iter(state.nodes.keys().filter(is_failing).map(NodeName::as_str));
     for (copy, models) in models_by_copy {
         let names = join_models(models.iter().copied(), " and ");
-        let mut when = format!("to restore {names} from copy {copy}, losing the later changes");
+        let mut when =
+            format!("to restore {names} from copy {copy}{condition}, losing the later changes");
         if !failing.is_empty() {
             when += &format!(
                 ", once the database is healthy on {}",

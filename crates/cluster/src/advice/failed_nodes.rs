@@ -9,18 +9,19 @@ use aegis_updates_model::plans::plan::{Direction, Plan, Scope, Status};
 use aegis_updates_model::plans::progress::{self, Progress};
 use aegis_updates_model::plans::strategy::OnNodeFailure;
 
-use super::paused;
 use super::remedy::Remedy;
-use super::wait::Wait;
+use super::wait::{UNHEALTHY_IN_ROLLBACK, Wait};
 use super::wait_reasons::{self, NOT_ROLLED_BACK, REPEATED_CRASHES};
+use super::{data_advice, paused};
 use crate::state_machine::commands::plan::roll_back_plan::targets;
 use crate::state_machine::state::State;
 
-/// Returns a wait for each node that its plan has left failing.
+/// Returns a wait for each node that its plan has left failing, or whose failure has caused a loss.
 pub(super) fn waits<'a>(state: &'a State, view: &'a ClusterView) -> impl Iterator<Item = Wait> {
     state.nodes.values().filter_map(|node| {
         let sample = view.fresh_sample(&node.name).filter(|it| is_failing(it))?;
         match state.active_plan_of(&node.name) {
+            Some(plan) if plan.status == Status::RollingBack => in_rollback(plan, node, sample),
             Some(plan) => in_paused_plan(view, plan, node, sample),
             None => after_plan(state, node, sample),
         }
@@ -32,6 +33,21 @@ fn is_failing(sample: &Sample) -> bool {
     let is_unhealthy = !sample.healthy && !sample.is_health_unknown;
     let awaits_exit = sample.remarks.rolls_back_at_exit;
     (is_unhealthy || awaits_exit) && sample.remarks.data.missing.is_empty()
+}
+
+/// Describes a failing node that has a loss and is being rolled back. `status` would otherwise show
+/// only the loss, and offer only to acknowledge it.
+fn in_rollback(plan: &Plan, node: &Node, sample: &Sample) -> Option<Wait> {
+    let name = &node.name;
+    if sample.healthy || node.losses.is_empty() || !data_advice::will_restart(plan, name) {
+        return None;
+    }
+    let target = wait_reasons::describe_rollback_target(plan);
+    let why = sample.remarks.unhealthy_reason.as_deref();
+    let why = why.unwrap_or("no response");
+    let detail = format!("{name} is unhealthy, and is being rolled back to {target}: {why}");
+    let watch = format!("aegis-updates watch {}", plan.id);
+    Some(Wait::transient(UNHEALTHY_IN_ROLLBACK, name, detail).help("to follow the rollback", watch))
 }
 
 fn in_paused_plan(view: &ClusterView, plan: &Plan, node: &Node, sample: &Sample) -> Option<Wait> {

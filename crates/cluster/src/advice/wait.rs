@@ -11,6 +11,7 @@ use super::remedy::Remedy;
 /// The command that saves a join token in a file that only its owner can read.
 pub(super) const JOIN_TOKEN_COMMAND: &str = "(umask 077; aegis-updates cluster join-token > FILE)";
 pub(super) const CLIENTS_SHUT_OUT: &str = "clients_shut_out";
+pub(super) const UNHEALTHY_IN_ROLLBACK: &str = "unhealthy_in_rollback";
 
 /// A condition that a plan is waiting for, or that needs an operator.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -154,6 +155,12 @@ impl Wait {
     /// Returns whether the condition explains why a host shuts clients out.
     pub fn explains_fence(&self) -> bool {
         self.code == CLIENTS_SHUT_OUT
+    }
+
+    /// Returns whether the condition is the cause of a reported loss. It is then listed before that
+    /// loss, although it needs no operator.
+    pub fn explains_loss(&self) -> bool {
+        self.code == UNHEALTHY_IN_ROLLBACK
     }
 
     /// Attributes the condition to `plan`, for use when several plans are active.

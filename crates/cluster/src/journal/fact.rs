@@ -32,9 +32,9 @@ use aegis_updates_model::scopes::RollbackPreference;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{
-    describe_ca_phase, describe_drain_end, describe_invalidation, describe_node_status,
-    describe_plan_purpose, describe_result, describe_schedule, describe_scope, describe_step,
-    detail_suffix, gap_suffix, names, status_verb,
+    describe_ca_phase, describe_drain_end, describe_invalidation, describe_loss,
+    describe_node_status, describe_plan_purpose, describe_result, describe_schedule,
+    describe_scope, describe_step, detail_suffix, gap_suffix, names, status_verb,
 };
 use crate::restrictions::Restriction;
 use crate::snapshots::Signed;
@@ -311,7 +311,7 @@ say!("plan {plan}: check `{gate}` was overridden")
         about node => say!("the external change to {node} was accepted");
     /// The node lost data without an operator's consent.
     DataLost { node: NodeName, loss: LostData }
-        about node => say!("DATA LOST on {node}: {loss}");
+        about node => Some(describe_loss(node, loss));
     LossAcknowledged { node: NodeName, losses: Vec<LostData> }
         about node => say!("the loss of data on {node} was acknowledged");
     /// An operator changed the drain to end in `after_ms`, where 0 means now.

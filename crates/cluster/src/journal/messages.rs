@@ -9,6 +9,7 @@ use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::{NodeName, ScopeName};
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::fleet::ca_rotation::Phase;
 use aegis_updates_model::fleet::observation::Database;
 use aegis_updates_model::plans::progress::Step;
@@ -97,6 +98,13 @@ pub(crate) fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {
     match after_ms {
         0 => format!("the drain of {node} ends now"),
         _ => format!("the drain of {node} ends in {}", format_duration(after_ms)),
+    }
+}
+
+pub(crate) fn describe_loss(node: &NodeName, loss: &LostData) -> String {
+    match loss.is_certain() {
+        true => format!("DATA LOST on {node}: {loss}"),
+        false => format!("POSSIBLE DATA LOSS on {node}: {loss}"),
     }
 }
 

@@ -101,6 +101,7 @@ pub(crate) fn record_loss(
     } else if losses.len() < LOSSES_MAX {
         losses.push(loss.clone());
     }
+    let reason = format!("{} was reported on {name}", LostData::headline([&loss]));
     let node = name.clone();
     context.facts.push(Fact::DataLost { node, loss });
     let plan = state.active_plan_of(name);
@@ -108,7 +109,6 @@ pub(crate) fn record_loss(
         return Ok(());
     };
     let id = plan.id;
-    let reason = format!("a loss of data was reported on {name}");
     pause_for_alarm(state, context, id, reason)
 }
 

@@ -35,6 +35,8 @@ pub struct DataStatus {
     /// The binaries for which the host has finished looking for `unreadable` data. Null if it is not
     /// looking, as while the database is down.
     pub examined_binaries: Option<BTreeSet<Digest>>,
+    /// Whether `doctor` on the host lists the names of lost secrets.
+    pub lists_lost_secrets: bool,
 }
 
 impl DataStatus {
@@ -43,6 +45,7 @@ impl DataStatus {
         let clear = Self {
             restorable: self.restorable.clone(),
             examined_binaries: self.examined_binaries.clone(),
+            lists_lost_secrets: self.lists_lost_secrets,
             ..Self::default()
         };
         *self == clear
@@ -101,6 +104,9 @@ pub enum LossCause {
     /// The model was empty after a crash, and the next process had already replaced its files. They no
     /// longer show whether the crash or a client emptied it.
     Overwritten,
+    /// The secrets were imported from an export, and clients may have changed some between that export
+    /// and the exit of the process.
+    OutdatedExport,
 }
 
 impl LostData {
@@ -109,6 +115,27 @@ impl LostData {
             model: model.to_owned(),
             records,
             cause,
+        }
+    }
+
+    /// Whether the host has evidence of the loss. Otherwise it is only possible, and every message
+    /// must say so.
+    pub const fn is_certain(&self) -> bool {
+        match self.cause {
+            LossCause::Restart | LossCause::StoreFull => true,
+            LossCause::Unexplained
+            | LossCause::Interrupted
+            | LossCause::Reordered
+            | LossCause::Overwritten
+            | LossCause::OutdatedExport => false,
+        }
+    }
+
+    /// Returns the phrase for these losses, which says if all are only possible.
+    pub fn headline<'a>(losses: impl IntoIterator<Item = &'a Self>) -> &'static str {
+        match losses.into_iter().any(Self::is_certain) {
+            true => "a loss of data",
+            false => "a possible loss of data",
         }
     }
 }
@@ -129,14 +156,18 @@ impl fmt::Display for LostData {
         f.write_str(&match self.cause {
             LossCause::Restart => format!("a restart lost {amount}"),
             LossCause::Unexplained => {
-                format!("{amount} disappeared during a restart, unless clients deleted them")
+                format!("a restart may have lost {amount}, unless clients deleted them")
             }
-            LossCause::Overwritten => format!(
-                "{model} was empty after a crash, which may have lost {amount}, unless clients had \
-                 deleted them"
-            ),
+            LossCause::Overwritten => {
+                format!("a crash may have lost {amount}, unless clients had deleted them all")
+            }
+            LossCause::OutdatedExport => {
+                format!("a restart may have lost the changes to the {model} since its last export")
+            }
             LossCause::StoreFull => format!("the write store was full and refused {amount}"),
-            LossCause::Reordered => format!("{amount} reached the database out of order"),
+            LossCause::Reordered => format!(
+                "{amount} arrived out of order, so an update or a delete may have missed its row"
+            ),
             LossCause::Interrupted => format!("{amount} may not have been applied"),
         })
     }

@@ -55,7 +55,8 @@ const formatTime = (time) => (time ? new Date(time).toLocaleString([], { dateSty
 const formatNodeStatus = (status) => status.replace(/(?<=.)[A-Z]/g, " $&").toLowerCase();
 /** @type {(loss: {model: string, records: ?number, cause: string}) => string} */
 const describeLoss = ({ model, records, cause }) =>
-  `${model}: ${records ?? "unknown number of"} ${records === 1 ? "record" : "records"} (${cause.replace("_", " ")})`;
+  `${model}: ${records ?? "unknown number of"} ${records === 1 ? "record" : "records"} ` +
+  `(${["restart", "store_full"].includes(cause) ? "" : "possible loss, "}${cause.replace("_", " ")})`;
 
 /**
  * Builds a definition list, omitting entries that have no value.

@@ -517,3 +517,28 @@ fn repeated_crashes_of_healthy_databases_are_the_headline() {
         assert_eq!(is_named, crashes == 2, "{headline}");
     }
 }
+
+#[test]
+fn unhealthy_node_in_its_rollback_is_shown_before_its_loss() {
+    let summary = summary_with(&rolling_back(), |state, view| {
+        let plan = state.active_plan().unwrap();
+        let is_rolling_back = |(_, it): &(_, &progress::Progress)| {
+            matches!(it.status, progress::Status::RollingBack { .. })
+        };
+        let name = plan.nodes.iter().find(is_rolling_back).unwrap().0.clone();
+        let loss = LostData::new("keys", None, LossCause::Overwritten);
+        state.nodes.get_mut(&name).unwrap().losses.push(loss);
+        let Liveness::Recent { sample, .. } = &mut view.hosts.get_mut(&name).unwrap().liveness
+        else {
+            panic!("the host should have a recent sample");
+        };
+        Arc::make_mut(sample).healthy = false;
+    });
+    let lines = screen(&summary, false);
+    let position = |text: &str| {
+        let found = lines.iter().position(|line| line.contains(text));
+        found.unwrap_or_else(|| panic!("no `{text}` in {lines:#?}"))
+    };
+    assert_eq!(position("is being rolled back to 1.0.0"), 0);
+    assert!(position("aegis-updates watch p-1") < position("may have lost data"));
+}

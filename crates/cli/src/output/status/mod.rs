@@ -102,6 +102,7 @@ fn plain_screen(summary: &Summary) -> Vec<String> {
             && wait.left_ms.is_none()
             && !blocks_plan(wait)
             && !wait.explains_fence()
+            && !wait.explains_loss()
     };
     let listed: Vec<&Wait> = summary
         .waits

@@ -140,7 +140,11 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
             && [HOST_TROUBLE, DRIFTED, DATABASE_DOWN].contains(&wait.code.as_str())
             && host_advises_downgrade(view, wait)
     };
-    waits.sort_by_key(|wait| (wait.kind, is_deferred(wait)));
+    let urgency = |wait: &Wait| match wait.explains_loss() {
+        true => WaitKind::NeedsPerson,
+        false => wait.kind,
+    };
+    waits.sort_by_key(|wait| (urgency(wait), is_deferred(wait)));
     waits
 }
 

@@ -149,10 +149,7 @@ fn loss_needs_an_operator_beside_a_plan_and_other_waits() {
         "n2 lost data: a restart lost 23 records of vault"
     );
     assert_eq!(commands(&lost), ["node acknowledge-loss n2"]);
-    assert_eq!(
-        lost.help[0].when,
-        "enter the lost secrets again (`aegis-updates doctor` on its host lists those that it knows), then"
-    );
+    assert_eq!(lost.help[0].when, "enter the lost secrets again, then");
     wait(&fixture, "host_working");
 
     fixture.plan().status = Status::Failed;

@@ -15,6 +15,7 @@ mod gates;
 mod deadlines;
 mod disk_faults;
 
+mod losses;
 mod missing_data;
 mod order;
 

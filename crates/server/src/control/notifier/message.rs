@@ -13,6 +13,7 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::format_duration;
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::base::text::format_names;
+use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::plans::plan::Plan;
 use aegis_updates_model::plans::spec::Kind;
 use aegis_updates_model::releases::quarantine::Quarantine;
@@ -173,7 +174,8 @@ impl Message {
         let plan = plan.map(|it| aegis_updates_api::plan::Plan::with_hosts(it, state, hosts));
         if let Some(plan) = plan.filter(|it| it.outcome == PlanOutcome::CompletedWithLoss) {
             self.event = "plan_lost_data";
-            self.text += " with a loss of data";
+            let headline = LostData::headline(plan.losses.values().flatten());
+            self.text += &format!(" with {headline}");
             self.cause = plan.describe_losses();
         }
         self
