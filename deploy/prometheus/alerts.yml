@@ -13,7 +13,7 @@ groups:
         expr: aegis_updates_node_data_lost > 0
         labels: { severity: page }
         annotations:
-          summary: "{{ $labels.node }} lost data"
+          summary: "{{ $labels.node }} lost data, or may have"
           description: "Run `aegis-updates status` to see what was lost. The alert lasts until you run `aegis-updates node acknowledge-loss {{ $labels.node }}`."
       # The delay lets an automatic rollback restore the data first.
       - alert: AegisNodeDataMissing
