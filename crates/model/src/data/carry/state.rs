@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::stored::Stored;
 use super::{Activity, Export, ExportMode, MemoryState, Run};
 use crate::data::fence::Fence;
+use crate::data::status::{LossCause, LostData};
 
 /// Who has the database's memory, and what the next process must still get.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,6 +47,10 @@ pub struct Contents {
     pub(super) keeps_secrets: bool,
     /// The models whose loss has not reached the ledger yet.
     pub(super) lost: BTreeSet<String>,
+    /// The inquiry concerns only changes after a complete export, and there may have been none.
+    pub(super) doubts_only_recent_changes: bool,
+    /// Like `lost`, for the models that may lack only such changes.
+    pub(super) outdated: BTreeSet<String>,
 }
 
 /// The process whose exit loses the memory, as it was at the last export or import.
@@ -146,9 +151,14 @@ impl Carry {
         self.contents().keeps_secrets
     }
 
-    /// Returns the models whose loss has not reached the ledger yet.
-    pub const fn lost(&self) -> &BTreeSet<String> {
-        &self.contents().lost
+    /// Returns the losses that have not reached the ledger yet.
+    pub fn losses(&self) -> Vec<LostData> {
+        let Contents { lost, outdated, .. } = self.contents();
+        let describe = |model: &String| match lost.contains(model) {
+            true => LostData::new(model, None, LossCause::Restart),
+            false => LostData::new(model, None, LossCause::OutdatedExport),
+        };
+        lost.union(outdated).map(describe).collect()
     }
 
     /// An export that is still due is merged into the next.

@@ -22,6 +22,10 @@ pub(super) struct Stored {
     keeps_secrets: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     import_target: Option<Run>,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    doubts_only_recent_changes: bool,
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    outdated: BTreeSet<String>,
 }
 
 impl From<Stored> for Carry {
@@ -33,6 +37,8 @@ impl From<Stored> for Carry {
             import_target: stored.import_target,
             keeps_secrets: stored.keeps_secrets,
             lost: stored.lost,
+            doubts_only_recent_changes: stored.doubts_only_recent_changes,
+            outdated: stored.outdated,
         };
         let debt = Debt::of(stored.may_have_lost, stored.is_import_due);
         Self::new(contents, debt, stored.holder)
@@ -47,7 +53,9 @@ impl From<Carry> for Stored {
             is_export_partial: carry.contents().is_export_partial,
             is_import_due: carry.is_import_due(),
             may_have_lost: carry.is_in_doubt(),
-            lost: carry.lost().clone(),
+            lost: carry.contents().lost.clone(),
+            doubts_only_recent_changes: carry.contents().doubts_only_recent_changes,
+            outdated: carry.contents().outdated.clone(),
             is_from_stop: carry.is_from_stop(),
             keeps_secrets: carry.keeps_secrets(),
             import_target: carry.contents().import_target,

@@ -6,6 +6,8 @@ use serde_json::json;
 
 use super::*;
 use crate::data::error::WrongState;
+use crate::data::reading::Amount;
+use crate::data::status::{LossCause, LostData};
 
 fn memory(start_ms: u64, written_unix_ms: Option<u64>) -> MemoryState {
     let run = Run {
@@ -53,6 +55,47 @@ fn export_at_a_stop_is_in_doubt_only_with_a_sign_of_a_later_change() {
             "{activity:?} {at_export:?} {afterwards:?}"
         );
     }
+}
+
+/// Ends the inquiry after a restart of the daemon, and returns what it reports.
+fn settle(carry: &Carry) -> Vec<LostData> {
+    let reload = |carry: &Carry| serde_json::from_value::<Carry>(json!(carry)).unwrap();
+    let mut carry = reload(carry);
+    carry.settle_as_lost(["vault".to_owned()].into()).unwrap();
+    let losses = reload(&carry).losses();
+    carry.clear_losses();
+    assert_eq!(carry.losses(), []);
+    losses
+}
+
+#[test]
+fn loss_after_a_complete_export_is_only_possible() {
+    let mut partial = exported(1);
+    let files = vec!["transit.dat".to_owned()];
+    partial.left.push(Loss::new("vault", Amount::Files(files)));
+    for (exported, cause) in [
+        (exported(1), LossCause::OutdatedExport),
+        (exported(0), LossCause::Restart),
+        (partial, LossCause::Restart),
+    ] {
+        let mut carry = Carry::default();
+        carry
+            .record_stop_export(&exported, memory(1, Some(10)), Activity::Busy)
+            .unwrap();
+        carry.note_exit(memory(20, Some(25)), None);
+        assert_eq!(settle(&carry), [LostData::new("vault", None, cause)]);
+    }
+}
+
+#[test]
+fn export_of_a_later_process_does_not_soften_an_earlier_loss() {
+    let mut carry = Carry::default();
+    carry.follow(memory(1, Some(10)), None);
+    carry.note_exit(memory(20, Some(10)), None);
+    carry.record_export(&exported(1), memory(20, Some(25)), None);
+    carry.note_exit(memory(40, Some(30)), None);
+    let lost = LostData::new("vault", None, LossCause::Restart);
+    assert_eq!(settle(&carry), [lost]);
 }
 
 #[test]
@@ -156,7 +199,8 @@ fn unplanned_exit_loses_the_volatile_models_that_were_not_exported() {
         carry.record_volatile(set(volatile)).unwrap();
         carry.record_export(&exported(secrets), memory(1, None), None);
         carry.note_unplanned_exit(memory(start_ms, None), None, &set("vault"));
-        assert_eq!(*carry.lost(), set(lost));
+        let models = carry.losses().into_iter().map(|it| it.model);
+        assert_eq!(BTreeSet::from_iter(models), set(lost));
     }
 }
 

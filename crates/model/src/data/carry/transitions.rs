@@ -83,7 +83,9 @@ impl Carry {
     /// Continues from the carry that an export at a stop has left, and keeps the unreported losses.
     pub fn adopt(&mut self, from_stop: Self) {
         let earlier = std::mem::replace(self, from_stop);
-        self.contents_mut().lost.extend(earlier.lost().clone());
+        let Contents { lost, outdated, .. } = earlier.contents().clone();
+        self.contents_mut().lost.extend(lost);
+        self.contents_mut().outdated.extend(outdated);
     }
 
     /// Records what follows if the holder has exited.
@@ -92,7 +94,14 @@ impl Carry {
         let Some(holder) = self.holder().filter(has_exited) else {
             return;
         };
-        let is_in_doubt = self.is_in_doubt() || self.may_have_had_more(holder, memory, fence);
+        let may_have_had_more = self.may_have_had_more(holder, memory, fence);
+        let is_in_doubt = self.is_in_doubt() || may_have_had_more;
+        if may_have_had_more {
+            let had_complete_export =
+                self.export().secrets > 0 && !self.contents().is_export_partial;
+            let has_lost_more = self.is_in_doubt() && !self.contents().doubts_only_recent_changes;
+            self.contents_mut().doubts_only_recent_changes = had_complete_export && !has_lost_more;
+        }
         self.enter(Debt::of(is_in_doubt, !self.export().is_empty()), None);
     }
 
@@ -151,9 +160,16 @@ impl Carry {
     }
 
     /// Ends the inquiry: the predecessor's changes are gone. `models` are those to report.
+    ///
+    /// After a complete export, the loss is only possible. The files' time does not show whether a write
+    /// came before or after the export read that secret, and the next process's first write replaces it.
     pub fn settle_as_lost(&mut self, models: BTreeSet<String>) -> Result<(), WrongState> {
+        let is_only_possible = self.contents().doubts_only_recent_changes;
         self.end_inquiry(self.is_import_due())?;
-        self.contents_mut().lost.extend(models);
+        match is_only_possible {
+            true => self.contents_mut().outdated.extend(models),
+            false => self.contents_mut().lost.extend(models),
+        }
         Ok(())
     }
 
@@ -161,6 +177,7 @@ impl Carry {
         if !self.is_in_doubt() {
             return Err(WrongState::NoInquiry);
         }
+        self.contents_mut().doubts_only_recent_changes = false;
         self.enter(Debt::of(false, is_import_due), self.holder().cloned());
         Ok(())
     }
@@ -236,6 +253,7 @@ impl Carry {
     /// Forgets the losses, once something else has them.
     pub fn clear_losses(&mut self) {
         self.contents_mut().lost.clear();
+        self.contents_mut().outdated.clear();
     }
 }
 

@@ -80,7 +80,7 @@ pub fn next_carry_step(carry: &Carry, facts: &CarryFacts) -> CarryStep {
         || (facts.needs_export() && !carry.export().is_empty());
     if facts.is_stop_pending {
         CarryStep::Wait
-    } else if has_holder_exited || !carry.lost().is_empty() {
+    } else if has_holder_exited || !carry.losses().is_empty() {
         CarryStep::Recover
     } else if is_owed || carry.holder().is_none() {
         CarryStep::Import

@@ -4,7 +4,7 @@
 //! passes them to its state machine, waits until the ledger is on disk, and then confirms them. A
 //! daemon that is killed in between reports a finding twice, and never loses one.
 
-use aegis_updates_model::data::{Finding, LossCause, LostData};
+use aegis_updates_model::data::{Finding, LostData};
 use serde::{Deserialize, Serialize};
 
 use super::Records;
@@ -81,8 +81,7 @@ impl Records {
     /// Returns the unreported losses of what a process held only in memory. The carry stores them,
     /// because the export at a shutdown runs without these records.
     pub fn memory_losses(&self) -> Vec<LostData> {
-        let lost = |model: &String| LostData::new(model, None, LossCause::Restart);
-        self.carry.lost().iter().map(lost).collect()
+        self.carry.losses()
     }
 
     pub(super) const fn overwritten(&self) -> &[LostData] {
