@@ -119,11 +119,15 @@ environment = {{ LD_PRELOAD = {hook_library:?}{environment} }}
         self.directory.path().join(name)
     }
 
-    /// Starts or restarts the daemon, with this line added to `[database]`.
-    pub async fn start_daemon(&mut self, setting: &str) {
+    pub async fn kill_daemon(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
             daemon.kill().await.unwrap();
         }
+    }
+
+    /// Starts or restarts the daemon, with this line added to `[database]`.
+    pub async fn start_daemon(&mut self, setting: &str) {
+        self.kill_daemon().await;
         // The supervisor rereads the file, and must not find it half written.
         let (next, config) = (self.path("config.next"), self.path("config.toml"));
         fs::write(&next, format!("{}{setting}\n", self.config)).unwrap();

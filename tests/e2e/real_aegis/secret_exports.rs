@@ -82,6 +82,29 @@ async fn loss_of_a_secret_written_without_the_key_is_reported() {
     .await;
 }
 
+/// As after a reboot, a client writes to the next process before the daemon has seen the exit.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server: cargo xtask test --real"]
+async fn restart_after_a_complete_export_is_at_most_a_possible_loss() {
+    let mut node = Node::start(&prebuilt_server(NEW)).await;
+    set_secret(&node, "card", "hush-4711").await;
+    let drain = "node drain n1 --reason kernel --allow-downtime --drain-grace 100ms";
+    assert_output(&node.run_plan(drain).await, 0, &["exported"]);
+    node.kill_daemon().await;
+    crash(&node).await;
+    set_secret(&node, "fresh", "new").await;
+    node.start_daemon("").await;
+    wait_for_secrets(&node, &json!({ "card": "hush-4711", "fresh": "new" })).await;
+    wait_for_status(&node, "n1 may have lost data").await;
+    // The host may have listed `card` as lost until its import.
+    wait_until(WAIT_TIMEOUT, "the advice omits doctor", async || {
+        node.reported_loss()
+            .await
+            .is_some_and(|it| !it.contains("doctor"))
+    })
+    .await;
+}
+
 /// Returns a drained node whose export cannot be imported.
 async fn lose_key_and_crash() -> Node {
     let node = Node::start(&prebuilt_server(NEW)).await;

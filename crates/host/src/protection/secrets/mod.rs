@@ -33,10 +33,12 @@ use aegis_updates_model::data::carry::{
     AWAITS_UNSEALING, Export, ExportMode, Exported, MemoryState, Run,
 };
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::status::DataStatus;
 use aegis_updates_model::fleet::problem::{HostProblem, ProblemKind};
 
 use self::carried::{Carried, Login, keep_replaced, paths, probe, read_vault, replaced_problem};
 use self::encryption::ExportKey;
+use self::names::LostNames;
 use self::stop_unit::StopUnit;
 pub(super) use self::upkeep::SecretsUpkeep;
 use super::launcher::Helper;
@@ -58,6 +60,7 @@ pub struct Secrets {
     last_refusal: Mutex<Option<DataError>>,
     /// The result of the last `check_key`.
     lost_key: Mutex<Option<DataError>>,
+    lost_names: LostNames,
 }
 
 impl Secrets {
@@ -72,6 +75,7 @@ impl Secrets {
             stop_unit,
             last_refusal: Mutex::default(),
             lost_key: Mutex::default(),
+            lost_names: LostNames::default(),
         }
     }
 
@@ -214,11 +218,16 @@ impl Secrets {
     }
 
     /// Finds out whether the export can be decrypted, so that `status` reports a lost key before an
-    /// import needs it.
+    /// import needs it. Also refreshes what `add_status` reports.
     async fn check_key(&self) {
         let failure = Carried::read(&self.site.helper).await.err();
         let lost_key = failure.filter(|why| matches!(why, DataError::ExportKeyLost { .. }));
         *self.lost_key.locked() = lost_key;
+        self.lost_names.refresh(&self.site.helper).await;
+    }
+
+    pub(super) fn add_status(&self, status: &mut DataStatus) {
+        status.lists_lost_secrets = self.lost_names.exist();
     }
 
     pub(crate) fn lost_key_problem(&self) -> Option<HostProblem> {

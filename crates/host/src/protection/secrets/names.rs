@@ -3,8 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::SystemTime;
 
-use aegis_updates_host_os::{json_file, run_blocking};
+use aegis_updates_host_os::{MutexExt as _, json_file, run_blocking};
 use aegis_updates_model::data::error::DataError;
 use serde::{Deserialize, Serialize};
 
@@ -46,6 +49,29 @@ async fn update(helper: &Helper, change: impl FnOnce(&mut Names)) -> Result<(), 
         return Ok(());
     }
     Ok(run_blocking(move || json_file::write(&path, &after)).await?)
+}
+
+/// Knows whether `describe_lost` has any names. It parses their file only after a change.
+#[derive(Default)]
+pub(super) struct LostNames {
+    modified: Mutex<Option<SystemTime>>,
+    exist: AtomicBool,
+}
+
+impl LostNames {
+    pub(super) async fn refresh(&self, helper: &Helper) {
+        let modified = path(helper).metadata().and_then(|it| it.modified()).ok();
+        if *self.modified.locked() == modified {
+            return;
+        }
+        let exist = describe_lost(helper).await.is_some();
+        self.exist.store(exist, Ordering::Relaxed);
+        *self.modified.locked() = modified;
+    }
+
+    pub(super) fn exist(&self) -> bool {
+        self.exist.load(Ordering::Relaxed)
+    }
 }
 
 /// Names the lost secrets that have not been entered again.
@@ -95,5 +121,30 @@ mod tests {
         assert_eq!(names.lost, set("lost reentered"));
         names.record_listing(set("imported reentered"));
         assert_eq!(names.lost, set("lost"));
+    }
+
+    #[tokio::test]
+    async fn lost_names_exist_from_a_loss_until_their_file_is_deleted() {
+        let directory = tempfile::tempdir().unwrap();
+        let helper = Helper {
+            directory: directory.path().to_owned(),
+            command: Vec::new(),
+            transient_unit: None,
+        };
+        let lost_names = LostNames::default();
+        let exist = async || {
+            lost_names.refresh(&helper).await;
+            lost_names.exist()
+        };
+        let held = BTreeSet::from(["card".to_owned()]);
+        update(&helper, |it| it.record_listing(held)).await.unwrap();
+        // Two writes within one tick of the clock would get the same time.
+        let file = std::fs::File::open(path(&helper)).unwrap();
+        file.set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        assert!(!exist().await);
+        update(&helper, Names::record_loss).await.unwrap();
+        assert!(exist().await);
+        std::fs::remove_file(path(&helper)).unwrap();
+        assert!(!exist().await);
     }
 }

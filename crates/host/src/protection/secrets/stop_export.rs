@@ -37,6 +37,8 @@ const CLIENT_STOP_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between the two exports that show whether clients are changing secrets.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
+/// How long the last export is repeated while clients change a secret during each attempt.
+const REPEAT_PERIOD: Duration = Duration::from_secs(2);
 /// How long a process may outlive the stop of its unit before its export counts as outdated.
 const EXIT_WAIT: Duration = Duration::from_secs(15);
 
@@ -121,22 +123,34 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
         }
     }
     let is_overdue = Instant::now() >= deadline;
-    let first = export(catalog, &key, process, &launch, None).await?;
+    let mut last = export(catalog, &key, process, &launch, None).await?;
     if !is_overdue {
         sleep(QUIET_PERIOD).await;
-        export(catalog, &key, process, &launch, Some(&first)).await?;
+        last = export(catalog, &key, process, &launch, Some(&last.secrets)).await?;
+    }
+    // A change during an export would be lost, or at least be reported as a possible loss.
+    let deadline = Instant::now() + REPEAT_PERIOD;
+    while last.is_outdated && Instant::now() < deadline {
+        last = export(catalog, &key, process, &launch, None).await?;
     }
     Ok(())
 }
 
-/// Returns the secrets that it has read. The clients count as quiet only if those equal `earlier`.
+/// The result of one export.
+struct Attempt {
+    secrets: Secrets,
+    /// A client changed the vault before the export was on disk.
+    is_outdated: bool,
+}
+
+/// Writes the export. The clients count as quiet only if the secrets equal `earlier`.
 async fn export(
     catalog: &Catalog,
     key: &ExportKey,
     process: ProcessIdentity,
     launch: &Launch,
     earlier: Option<&Secrets>,
-) -> Result<Secrets, DataError> {
+) -> Result<Attempt, DataError> {
     let Catalog {
         adapter,
         data_dir,
@@ -161,7 +175,8 @@ async fn export(
     let memory = memory.unwrap_or(MemoryState::without_files(run));
     carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
     let mode = carry.export_mode();
-    let vault: (Secrets, _) = match aegis.keeps_secrets(launch, directory.as_deref()).await {
+    let keeps_secrets = aegis.keeps_secrets(launch, directory.as_deref()).await;
+    let vault: (Secrets, _) = match keeps_secrets {
         true => Default::default(),
         false => read_vault(aegis, mode, Login::Reuse).await?,
     };
@@ -183,7 +198,12 @@ async fn export(
     }
     let carried = carried.encrypt(key)?;
     json_file::write(&path(helper), &Stopped { carry, carried })?;
-    Ok(secrets)
+    let afterwards = directory.as_deref().and_then(|it| memory_in(it, run).ok());
+    let has_changed = afterwards.is_some_and(|it| it.written_unix_ms != memory.written_unix_ms);
+    Ok(Attempt {
+        secrets,
+        is_outdated: has_changed && !keeps_secrets,
+    })
 }
 
 pub(super) async fn discard(helper: &Helper) -> Result<(), DataError> {
