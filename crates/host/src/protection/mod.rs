@@ -321,6 +321,7 @@ impl Protector {
         let mut status = state.map(|it| it.records.status()).unwrap_or_default();
         status.examined_binaries = examined.filter(|_| self.site.adapter.surveys_files());
         status.pending_losses.extend(self.standby.pending_losses());
+        self.secrets.add_status(&mut status);
         status
     }
 
