@@ -160,6 +160,23 @@ async fn wildcard_address_identifies_a_node_on_the_same_machine_by_its_port() {
 }
 
 #[tokio::test]
+async fn repeated_checks_of_a_refused_login_send_it_once() {
+    let stub = Stub::start("new").await;
+    let aegis = stub.client("old");
+    for _ in 0..12 {
+        assert_eq!(aegis.refuses_login().await, Ok(true));
+    }
+    assert_eq!(stub.behavior().failed_logins, 1);
+    stub.write_login("new");
+    assert_eq!(aegis.refuses_login().await, Ok(false));
+
+    // This client still logs in with the earlier content, but the export at a shutdown cannot.
+    stub.write_login("mistyped");
+    assert_eq!(aegis.refuses_login().await, Ok(true));
+    assert_eq!(log_in(&aegis).await, Ok(()));
+}
+
+#[tokio::test]
 async fn refused_login_is_sent_once_by_all_requests_and_processes() {
     let stub = Stub::start("new").await;
     for aegis in [stub.client("old"), stub.client("old")] {

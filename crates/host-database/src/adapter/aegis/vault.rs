@@ -110,6 +110,21 @@ impl Aegis {
             .map_err(|_| bad_response("the response has no secret_count".to_owned()))
     }
 
+    /// Whether the server refuses the configured login, so that a new process could not read the vault.
+    ///
+    /// It may be called at intervals. It reuses the session, which Aegis revokes when the password
+    /// changes, and a refused login is not sent again. Without a login, it sends no request.
+    pub async fn refuses_login(&self) -> Result<bool, DataError> {
+        if !self.login.has_credentials() {
+            return Ok(false);
+        }
+        match self.vault_status().await {
+            Ok(_) => Ok(self.login.relies_on_previous_login()),
+            Err(DataError::LoginRefused) => Ok(true),
+            Err(why) => Err(why),
+        }
+    }
+
     /// Whether the vault holds anything. A vault that has started sealed does not reveal that.
     pub async fn has_secrets(&self) -> Result<bool, DataError> {
         let status = self.vault_status().await?;

@@ -133,6 +133,19 @@ impl Login {
         session.token.locked().is_some()
     }
 
+    /// Whether the session is from the file's earlier content, which no other process knows.
+    pub(crate) fn relies_on_previous_login(&self) -> bool {
+        let state = self.0.locked();
+        let Some(configured) = &state.configured else {
+            return false;
+        };
+        let working = configured.working();
+        let has_session = state.local.token.locked().is_some();
+        has_session
+            && working != configured.latest()
+            && state.first_administrator().as_ref() != Some(working)
+    }
+
     pub(crate) fn forget_session(&self) {
         *self.0.locked().local.token.locked() = None;
     }
