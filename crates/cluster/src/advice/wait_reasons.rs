@@ -475,6 +475,15 @@ pub(crate) fn database_down(node: &NodeName, why: &str) -> Wait {
         .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
 }
 
+pub(crate) fn login_refused(node: &NodeName) -> Wait {
+    let detail = format!(
+        "a reboot would erase the vault on {node}, because the database refuses the login that exports \
+         its secrets. Write the current password to the host's `database.credentials_file`"
+    );
+    let when = format!("on {node}, to name that file and test the login");
+    Wait::needs_operator("login_refused", node, detail).help(when, "aegis-updates doctor")
+}
+
 pub(crate) fn drifted(node: &NodeName, problem: &str) -> Wait {
     let detail = format!("{node} was changed outside aegis-updates: {problem}");
     Wait::needs_operator(DRIFTED, node, detail).help(

@@ -37,15 +37,18 @@ pub struct DataStatus {
     pub examined_binaries: Option<BTreeSet<Digest>>,
     /// Whether `doctor` on the host lists the names of lost secrets.
     pub lists_lost_secrets: bool,
+    /// Whether the database refuses the host's login while it has secrets that a restart forgets.
+    pub is_export_login_refused: bool,
 }
 
 impl DataStatus {
-    /// Whether there is no open problem. A copy that remains after a loss is none.
+    /// Whether there is no open problem that a rollback could repair. What remains after a loss is none.
     pub fn is_clear(&self) -> bool {
         let clear = Self {
             restorable: self.restorable.clone(),
             examined_binaries: self.examined_binaries.clone(),
             lists_lost_secrets: self.lists_lost_secrets,
+            is_export_login_refused: self.is_export_login_refused,
             ..Self::default()
         };
         *self == clear

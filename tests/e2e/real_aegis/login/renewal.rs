@@ -11,7 +11,9 @@ use aegis_updates_model::data::error::DataError;
 use aegis_updates_testbed::http_client;
 use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
+use reqwest::Method;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use tokio::process::Command;
 
 use super::{CHANGED_PASSWORD, Database, PASSWORD, login_problem};
@@ -54,6 +56,38 @@ async fn previous_password_is_kept_until_the_new_one_works() {
     for content in [&changed, partial] {
         assert_eq!(log_in_with(content).await, Ok(()), "{content:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root and aegis-server: cargo xtask test --real"]
+async fn status_reports_a_changed_password_until_the_file_has_it() {
+    let administrator = [
+        ("AEGIS_ADMIN_USERNAME", "admin"),
+        ("AEGIS_ADMIN_PASSWORD", PASSWORD),
+    ];
+    let mut node = Node::start_with("127.0.0.1", &prebuilt_server(OLD), &administrator).await;
+    let file = node.path("login");
+    fs::write(&file, format!("admin\n{PASSWORD}\n")).unwrap();
+    node.start_daemon(&format!("credentials_file = {file:?}"))
+        .await;
+    let login = json!({ "username": "admin", "password": PASSWORD });
+    let session = node.client.post("auth/login", login).await.unwrap();
+    node.client.token = session["token"].as_str().map(str::to_owned);
+    let put = async |path: &str, body: Value| {
+        node.client
+            .send(Method::PUT, path, Some(body))
+            .await
+            .unwrap();
+    };
+    put("vault/secrets/card", json!({ "value": "hush-4711" })).await;
+    await_status(&node, "OK  1 node").await;
+
+    put("admin/users/admin", json!({ "password": CHANGED_PASSWORD })).await;
+    await_status(&node, "a reboot would erase the vault on n1").await;
+    assert!(!node.run("status --check").await.status.success());
+
+    fs::write(&file, format!("admin\n{CHANGED_PASSWORD}\n")).unwrap();
+    await_status(&node, "OK  1 node").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

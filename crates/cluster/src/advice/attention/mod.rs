@@ -23,7 +23,9 @@ use aegis_updates_model::plans::plan::{Plan, Status};
 use aegis_updates_model::plans::progress;
 use aegis_updates_model::plans::spec::Kind;
 
-use self::nodes::{changed_settings, node_wait, observe_only_wait, reload_waits, settings_wait};
+use self::nodes::{
+    changed_settings, login_waits, node_wait, observe_only_wait, reload_waits, settings_wait,
+};
 use self::releases::{disputed_release_waits, new_release_wait, revoked_release_waits};
 use self::versions::{failed_rollback_wait, mixed_versions_wait};
 use super::daemon_unit::name_shared_instances;
@@ -76,6 +78,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
             false => node_wait(state, view, node),
         },
     ));
+    waits.extend(login_waits(state, view));
     data_advice::add_waits(state, view, &mut waits);
     unreadable_data::add_waits(state, view, &mut waits);
     // A failure precedes the losses and the pause that it has caused.

@@ -145,6 +145,16 @@ fn database_down_wait(
     wait
 }
 
+/// Reports the databases that refuse their host's login, so that their secrets cannot be exported.
+pub(super) fn login_waits(state: &State, view: &ClusterView) -> Vec<Wait> {
+    let is_refused = |name: &&NodeName| {
+        let sample = view.fresh_sample(name);
+        sample.is_some_and(|it| it.healthy && it.remarks.data.is_export_login_refused)
+    };
+    let names = state.nodes.keys().filter(is_refused);
+    names.map(wait_reasons::login_refused).collect()
+}
+
 /// Reports databases whose configured settings have changed since they were started.
 pub(super) fn settings_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let changed = changed_settings(state, view).map(|(name, _)| name.as_str());

@@ -8,7 +8,7 @@ use aegis_updates_model::plans::progress::{self, Step};
 use super::data_advice::{cluster, commands, sample, set_running};
 use super::fixture::{Fixture, name};
 use crate::advice::attention::explain;
-use crate::advice::wait::Wait;
+use crate::advice::wait::{Wait, WaitKind};
 use crate::journal::fact::Fact;
 
 const ACKNOWLEDGE: &str = "node acknowledge-loss n2";
@@ -132,4 +132,23 @@ fn hung_node_in_its_rollback_precedes_its_loss() {
 
     fixture.node(2).losses.clear();
     assert!(!waits(&fixture).iter().any(Wait::explains_loss));
+}
+
+#[test]
+fn refused_login_needs_an_operator_and_hides_no_rollback() {
+    let mut fixture = with_losses(&[]);
+    sample(&mut fixture, 2).remarks.data.is_export_login_refused = true;
+    let first = waits(&fixture).remove(0);
+    assert_eq!(first.kind, WaitKind::NeedsPerson);
+    assert!(
+        first
+            .detail
+            .starts_with("a reboot would erase the vault on n2")
+    );
+    assert_eq!(commands(&first), ["doctor"]);
+
+    sample(&mut fixture, 2).healthy = false;
+    let waits = waits(&fixture);
+    assert!(commands(&waits[0]).contains(&"rollback p-1"));
+    assert!(waits.iter().all(|it| it.code != "login_refused"));
 }

@@ -16,6 +16,7 @@
 
 pub(crate) mod carried;
 pub(crate) mod encryption;
+mod login_watch;
 pub(crate) mod names;
 pub(crate) mod stop_export;
 pub(crate) mod stop_unit;
@@ -38,6 +39,7 @@ use aegis_updates_model::fleet::problem::{HostProblem, ProblemKind};
 
 use self::carried::{Carried, Login, keep_replaced, paths, probe, read_vault, replaced_problem};
 use self::encryption::ExportKey;
+use self::login_watch::LoginWatch;
 use self::names::LostNames;
 use self::stop_unit::StopUnit;
 pub(super) use self::upkeep::SecretsUpkeep;
@@ -61,6 +63,7 @@ pub struct Secrets {
     /// The result of the last `check_key`.
     lost_key: Mutex<Option<DataError>>,
     lost_names: LostNames,
+    login: LoginWatch,
 }
 
 impl Secrets {
@@ -76,6 +79,7 @@ impl Secrets {
             last_refusal: Mutex::default(),
             lost_key: Mutex::default(),
             lost_names: LostNames::default(),
+            login: LoginWatch::default(),
         }
     }
 
@@ -224,10 +228,16 @@ impl Secrets {
         let lost_key = failure.filter(|why| matches!(why, DataError::ExportKeyLost { .. }));
         *self.lost_key.locked() = lost_key;
         self.lost_names.refresh(&self.site.helper).await;
+        let state = self.state_file.published();
+        let carry = state
+            .as_ref()
+            .and_then(|it| it.records.carry_between_restarts());
+        self.login.refresh(&self.site, carry);
     }
 
     pub(super) fn add_status(&self, status: &mut DataStatus) {
         status.lists_lost_secrets = self.lost_names.exist();
+        status.is_export_login_refused = self.login.is_refused();
     }
 
     pub(crate) fn lost_key_problem(&self) -> Option<HostProblem> {
