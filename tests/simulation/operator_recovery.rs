@@ -203,7 +203,9 @@ fn applicable_commands(world: &World, wait: &Wait) -> Vec<String> {
             !help.when.starts_with("on ") && !help.when.contains(", once the database is healthy")
         }
     };
-    let help = wait.help.iter().filter(applies);
+    // Reading a log changes nothing.
+    let is_remedy = |help: &&Help| !help.command.contains(" node logs ");
+    let help = wait.help.iter().filter(applies).filter(is_remedy);
     help.map(|help| help.command.clone()).collect()
 }
 
