@@ -1,4 +1,4 @@
-//! Simulation seeds in which a release passes its checks, serves clients, and then fails (R23 and R24).
+//! Simulation seeds in which a release passes its checks, serves clients, and then fails (R23, R24 and R31).
 //!
 //! A seed chooses how the first node fails, and what its plan is doing at that moment. No operator acts
 //! until the outcome has been checked. One then types what `status` prints.
@@ -44,6 +44,8 @@ enum Moment {
     OperatorPause,
     /// An operator pauses the plan that a loss has already paused.
     OperatorPauseAfterLoss,
+    /// The plan has completed, so nothing is rolled back automatically.
+    AfterPlan,
 }
 
 /// One seed's choices, and what its node held when it began to fail.
@@ -104,9 +106,14 @@ fn draw(random: &mut Random) -> (WorldConfig, Case) {
         Moment::FailingStatements,
         Moment::OperatorPause,
         Moment::OperatorPauseAfterLoss,
+        Moment::AfterPlan,
+        Moment::AfterPlan,
     ];
-    let failure = *random.pick(&failures).unwrap();
     let moment = *random.pick(&moments).unwrap();
+    let failure = match *random.pick(&failures).unwrap() {
+        Failure::Hangs if moment == Moment::AfterPlan => Failure::CrashesOnce,
+        failure => failure,
+    };
     let mut config = fixed_config(3);
     config.releases.truncate(1);
     let release = config.releases[0].sha256;
@@ -218,6 +225,12 @@ fn reach_moment(world: &mut World, case: &mut Case) -> Result<(), Violation> {
         Moment::NextNode => wait_until(world, "the next node", |it| {
             plan(it).nodes[&name].status == progress::Status::Updated
         })?,
+        Moment::AfterPlan => {
+            wait_until(world, "the end of the plan", |it| {
+                it.oracle.state.active_plan().is_none()
+            })?;
+            world.run_until(5_000, |_| false);
+        }
         Moment::Canary | Moment::FailingStatements => wait_until(world, "the pause", is_paused)?,
         Moment::LossOnAnotherNode | Moment::OperatorPauseAfterLoss => {
             let other = (case.victim + 1) % world.members.len();

@@ -5,13 +5,17 @@ use aegis_updates_model::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::simulation::data::database::{Rows, STORED_MODELS, VAULT};
 use aegis_updates_testbed::simulation::world::World;
 
-use super::{Case, Failure, Violation, plan, wait_until};
+use super::{Case, Failure, Moment, Violation, plan, wait_until};
 use crate::operator_recovery::{explain_on_leader, run_command};
 
 pub(super) fn check(world: &mut World, case: &Case) -> Result<(), Violation> {
-    check_crashes_are_named(world, case)?;
-    if case.failure != Failure::CrashesOnce {
-        check_rollback(world, case)?;
+    if case.moment == Moment::AfterPlan {
+        check_rollback_after_plan(world, case)?;
+    } else {
+        check_crashes_are_named(world, case)?;
+        if case.failure != Failure::CrashesOnce {
+            check_rollback(world, case)?;
+        }
     }
     match case.tears {
         Some(model) if !case.torn_rows.is_empty() => check_torn_file(world, case, model),
@@ -45,6 +49,22 @@ fn check_crashes_are_named(world: &mut World, case: &Case) -> Result<(), Violati
         |it: &Wait| it.detail.starts_with(name.as_str()) && it.detail.contains(" crashed ");
     require(waits.iter().any(is_named), "R24", || {
         format!("no crash is named: {waits:?}")
+    })
+}
+
+/// A node that keeps crashing is never OK. The operator then rolls back, which must delete no copy that
+/// `check_torn_file` needs.
+fn check_rollback_after_plan(world: &mut World, case: &Case) -> Result<(), Violation> {
+    let name = world.members[case.victim].name.clone();
+    let waits = status(world)?;
+    let is_named = |it: &Wait| it.detail.contains(name.as_str()) && it.detail.contains(" crashed ");
+    let is_shown = case.failure == Failure::CrashesOnce || waits.iter().any(is_named);
+    require(is_shown, "R31", || {
+        format!("the repeated crashes are not named: {waits:?}")
+    })?;
+    type_command(world, &format!("aegis-updates rollback {}", plan(world).id))?;
+    wait_until(world, "the end of the rollback", |it| {
+        it.oracle.state.active_plan().is_none()
     })
 }
 

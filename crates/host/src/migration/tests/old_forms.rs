@@ -1,5 +1,5 @@
-//! Opens the forms that no fixture has. They follow the types of commits d02c4980 (0.1.0) and
-//! 9b674a50 (0.2.0).
+//! Opens the forms that no fixture has. They follow the types of commits d02c4980 (0.1.0),
+//! 9b674a50 (0.2.0) and 3a508208 (0.7.0).
 
 use std::fs;
 use std::path::PathBuf;
@@ -179,4 +179,23 @@ fn current_damaged_or_missing_file_is_left_alone() {
         assert_eq!(revision(&host.data_checks), before);
         migrate(&host.root.path().join("missing")).unwrap();
     }
+}
+
+#[test]
+fn unreported_losses_of_every_check_reach_the_outbox() {
+    let lost = |model| json!({ "model": model, "records": null, "cause": "restart" });
+    let crash_watch = json!({
+        "copy": "c-1", "in_copy": ["keys"], "is_copy_unusable": false, "held": { "models": {} },
+        "held_at_unix_ms": 1, "run": null, "has_crashed": true,
+        "findings": ["UnsavedExit", { "Lost": lost("keys") }]
+    });
+    let host = Host::with(json!({ "records": {
+        "crash_watch": crash_watch,
+        "replacement": { "overwritten": [lost("documents")] },
+        "carry": { "lost": ["vault"] }
+    } }));
+    let delivery = host.migrated().records.delivery(true);
+    assert_eq!(json!(delivery.findings), crash_watch["findings"]);
+    let losses = json!([lost("vault"), lost("documents")]);
+    assert_eq!(json!(delivery.losses), losses);
 }
