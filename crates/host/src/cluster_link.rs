@@ -31,7 +31,8 @@ pub struct Piece {
     pub size: Option<u64>,
 }
 
-/// Reads this member's replica of the cluster state, and sends requests to other members.
+/// Reads this member's replica of the cluster state, and sends requests to other members. The
+/// default implementations are for tests, whose links need only some of the methods.
 pub trait ClusterLink: Send + Sync + 'static {
     /// Returns this node's part of the cluster state, as of the last applied Raft log entry.
     /// Returns `None` if the node is not in it yet.
@@ -42,23 +43,26 @@ pub trait ClusterLink: Send + Sync + 'static {
         None
     }
 
-    /// Returns the active plan that protects this node's replicated writes, if any.
+    /// Returns the active plan during which this host must store the writes that peers replicate to
+    /// its database while that is down, if any.
     fn active_plan(&self) -> Option<ActivePlan> {
         None
     }
 
-    /// Returns the waits of the active plan that a host without a load balancer may skip.
+    /// Returns the active plan's waits for a load balancer that a host without one may skip.
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {
         BTreeSet::new()
     }
 
-    /// Returns whether the active plan has yet to restart this node, and accepts its drift.
+    /// Returns whether the active plan has yet to restart this node, and accepts its drift: changes
+    /// to its binary or settings that were made outside aegis-updates.
     fn will_apply_drift(&self) -> bool {
         false
     }
 
-    /// Asks a peer's daemon from where its host connects to this node's database, and which of
-    /// `aliases` it has. The result is empty if it does not respond.
+    /// Asks a peer's daemon for the source addresses with which its host connects to this node's
+    /// database, and which of the addresses in `aliases` its host has. The result is empty if it
+    /// does not respond.
     fn sources_of(
         &self,
         _peer: &Peer,
@@ -98,6 +102,7 @@ pub trait ClusterLink: Send + Sync + 'static {
         HandoverFacts::default()
     }
 
+    /// Whether the cluster has blocked this release from being rolled.
     fn is_quarantined(&self, _binary: Digest) -> bool {
         false
     }

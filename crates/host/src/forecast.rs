@@ -1,5 +1,12 @@
-//! Finds the reasons for which this host's data checks would refuse any restart, and what clients would
-//! see. It changes nothing, and reports nothing that it could not determine.
+//! Predicts, for a plan's preview, what a restart of this host's database would do: which data it
+//! would lose, why the host would refuse it, and what clients would see meanwhile.
+//!
+//! It changes nothing, and reports nothing that it could not determine. An empty `Forecast` is
+//! therefore no guarantee. The plan itself repeats the checks, and also runs a *rehearsal*, which
+//! tries the binaries on a copy of the data.
+//!
+//! A *model* is one kind of data, such as `sql`. The *listener* is the root process that shuts
+//! clients out during the restart, and stores the writes that peers replicate meanwhile.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,26 +26,34 @@ use crate::protection::preview::DataPreview;
 use crate::protection::secrets::volatile;
 use crate::protection::settings::NextStart;
 
-/// The rehearsal reports what a restart forgets too, so a slow database must not delay the rest.
+/// The time limit for `forgotten`. It is short, because a slow database must not delay the rest of
+/// the forecast, and the rehearsal reports the same.
 const FORGETS_TIMEOUT: Duration = Duration::from_millis(700);
 
 pub struct Forecaster<'a> {
+    /// Has the database's adapter, its configured data directory and the root helper.
     pub catalog: &'a Catalog,
+    /// Has the cached warnings about data checks that cannot run on this host.
     pub preview: &'a DataPreview,
     pub install: &'a Install,
     /// The database's port.
     pub port: u16,
     /// `host:port` at which the daemon reaches the database.
     pub address: &'a str,
+    /// The host is configured to make clients wait during a restart, instead of refusing them.
     pub clients_wait: bool,
+    /// The host is configured to export the vault's secrets before a stop, and import them
+    /// afterwards.
     pub carries_secrets: bool,
     /// No load balancer polls this host, and no hook drives one.
     pub has_no_balancer: bool,
 }
 
 impl Forecaster<'_> {
+    /// Predicts the restart's effect on data and clients.
     pub async fn forecast(&self) -> Forecast {
-        let (mut forecast, adapter) = (Forecast::default(), &self.catalog.adapter);
+        let adapter = &self.catalog.adapter;
+        let mut forecast = Forecast::default();
         forecast.cannot_delegate = adapter.can_delegate().is_err();
         let Some(launch) = self.launch().await else {
             return forecast;
@@ -46,74 +61,86 @@ impl Forecaster<'_> {
         let is_in_memory = self.lacks_directory(Some(&launch));
         if is_in_memory {
             forecast.erases = self.erased_models(&launch).await;
+            // Time-series points cannot be counted in memory, so there may always be some.
             forecast.erases.insert(POINTS_MODEL.to_owned());
         }
-        // The warnings are cached, and a corrected firewall must not refuse the next command.
-        let obstacle = async {
+
+        // The host's firewall is tested afresh, unlike the cached warnings. Otherwise the command
+        // that follows its correction would still be refused.
+        let firewall = async {
             match adapter.can_refuse_clients() {
                 true => find_obstacle(self.address).await,
                 false => None,
             }
         };
-        let (warnings, obstacle) = tokio::join!(self.preview.warnings(), obstacle);
-        // Without warnings, both probes have just passed.
-        let may_fail = !warnings.is_empty() || obstacle.is_some();
-        let is_countable = if may_fail {
-            adapter.is_countable().await
-        } else {
-            Some(true)
+        let (warnings, firewall) = tokio::join!(self.preview.warnings(), firewall);
+        // The warnings cover counting, the rehearsal's sandbox and the listener. Only if something is
+        // wrong are those probed again, to find out which.
+        let has_trouble = !warnings.is_empty() || firewall.is_some();
+        let is_countable = match has_trouble {
+            true => adapter.is_countable().await,
+            false => Some(true),
         };
         if is_countable != Some(true) {
-            // Only the data checks shut clients out.
-            forecast.clients = (is_countable.is_some() && adapter.can_refuse_clients())
-                .then_some(ClientImpact::Unprotected);
+            // A database that cannot be counted gets no data checks, and only they shut clients out.
+            if is_countable == Some(false) && adapter.can_refuse_clients() {
+                forecast.clients = Some(ClientImpact::Unprotected);
+            }
             return forecast;
         }
+
         let forgets = timeout(FORGETS_TIMEOUT, Box::pin(self.forgotten(&launch))).await;
         forecast.forgets = forgets.unwrap_or_default();
         forecast.cannot_rehearse =
-            may_fail && !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
+            has_trouble && !is_in_memory && self.is_unavailable(Job::ProbeSandbox).await;
         if !adapter.can_refuse_clients() {
             return forecast;
         }
-        let cannot_listen = may_fail && self.is_unavailable(Job::ProbeListener).await;
-        forecast.firewall = obstacle.filter(|_| !cannot_listen).map(|it| it.to_string());
+
+        let cannot_listen = has_trouble && self.is_unavailable(Job::ProbeListener).await;
+        // The host's firewall matters only to a listener's rules.
+        forecast.firewall = firewall.filter(|_| !cannot_listen).map(|it| it.to_string());
         forecast.misses_writes = cannot_listen
             && !CommandLine::of(&launch).peers.is_empty()
             && adapter.accepts_replication().await == Some(true);
-        let settings = local_settings(self.address, Some(&launch)).await.ok();
-        forecast.clients =
-            settings.map(
-                |it| match (it.refuses_clients && !cannot_listen, self.clients_wait) {
-                    (false, _) => ClientImpact::Unprotected,
-                    (true, false) => ClientImpact::Refused,
-                    (true, true) => ClientImpact::Wait,
-                },
-            );
+        if let Ok(listener) = local_settings(self.address, Some(&launch)).await {
+            let shuts_clients_out = listener.refuses_clients && !cannot_listen;
+            forecast.clients = Some(match (shuts_clients_out, self.clients_wait) {
+                (false, _) => ClientImpact::Unprotected,
+                (true, false) => ClientImpact::Refused,
+                (true, true) => ClientImpact::Wait,
+            });
+        }
         forecast.skips_balancer_waits =
             self.has_no_balancer && forecast.clients == Some(ClientImpact::Wait);
         forecast
     }
 
+    /// Predicts whether the restart would apply an operator's *edit* of the database's arguments or
+    /// environment, and whether the plan would refuse that as *drift*, a change that needs
+    /// `--allow-drift`. Returns `None` if the running or the next settings cannot be read.
     pub async fn settings(&self, manager: &dyn ProcessManager) -> Option<SettingsForecast> {
-        let (running, helper) = (self.launch().await?, &self.catalog.helper);
+        let running = self.launch().await?;
+        let helper = &self.catalog.helper;
         let (next, notes) = NextStart::declared(manager, helper, &running).await.ok()?;
+        let has_edit = next.description.is_some();
         let mut forecast = SettingsForecast::default();
-        forecast.edit = next.description.is_some().then(|| next.to_string());
+        forecast.edit = has_edit.then(|| next.to_string());
+
         let status = manager.manager_status().await;
-        // A query that failed may succeed in the plan.
+        // Drift that only repeats a problem with querying the manager predicts no refusal, because
+        // the query may succeed in the plan.
         let drift = status
             .drift
             .filter(|it| status.problem.as_ref() != Some(it));
-        forecast.is_drift = drift.is_some() || forecast.edit.is_some() && next.is_drift();
-        forecast.drift = drift.filter(|_| forecast.edit.is_none());
+        forecast.is_drift = drift.is_some() || (has_edit && next.is_drift());
+        forecast.drift = drift.filter(|_| !has_edit);
+
         let is_aegis = self.catalog.adapter.as_aegis().is_ok();
         let refusal = next.check(&running, is_aegis, helper).await.err();
         forecast.warnings.extend(refusal.map(|it| it.to_string()));
-        for note in notes
-            .iter()
-            .filter(|it| forecast.edit.is_some() || !it.is_hidden())
-        {
+        // A note that some settings cannot be read is shown only together with an edit.
+        for note in notes.iter().filter(|it| has_edit || !it.is_hidden()) {
             match note.concerns_only_restarts() {
                 true => forecast.restart_warnings.push(note.for_preview()),
                 false => forecast.warnings.push(note.for_preview()),
@@ -122,14 +149,18 @@ impl Forecaster<'_> {
         Some(forecast)
     }
 
+    /// Whether the database is running without a data directory, so that a restart erases its data.
     pub async fn is_in_memory(&self) -> bool {
-        self.lacks_directory(None)
-            && self
-                .launch()
-                .await
-                .is_some_and(|it| self.lacks_directory(Some(&it)))
+        // A configured directory settles the question without a search for the process.
+        if !self.lacks_directory(None) {
+            return false;
+        }
+        let launch = self.launch().await;
+        launch.is_some_and(|it| self.lacks_directory(Some(&it)))
     }
 
+    /// Whether the database needs a data directory to save anything, and neither the daemon's
+    /// configuration nor `launch` names one.
     fn lacks_directory(&self, launch: Option<&Launch>) -> bool {
         let Catalog {
             adapter,
@@ -140,11 +171,13 @@ impl Forecaster<'_> {
             && Location::find(adapter, data_dir.as_ref(), launch, &helper.directory).is_none()
     }
 
+    /// Returns the running database's arguments and environment, or `None` if it is not running.
     pub async fn launch(&self) -> Option<Launch> {
         let (install, port) = (self.install.clone(), self.port);
         run_blocking(move || Launch::from_pid(proc::find_database(&install, port)?)).await
     }
 
+    /// Whether the root helper fails this probe for a reason that a retry would not change.
     async fn is_unavailable(&self, probe: Job) -> bool {
         let result = self.catalog.helper.run::<()>(probe).await;
         result.is_err_and(|why| !why.may_pass())
@@ -162,17 +195,21 @@ impl Forecaster<'_> {
         };
         let mut kinds = aegis.forgotten(self.carries_secrets).await;
         let location = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory);
-        // A vault with a key file keeps them. The daemon's sandbox can hide the directory.
+        // A vault with a key file keeps the old versions of its secrets. The key counts as missing
+        // only if the directory is visible, because the daemon's sandbox can hide it.
         let has_no_key = |it: Location| {
             it.path.is_dir() && matches!(it.path.join("vault/vault.key").try_exists(), Ok(false))
         };
-        if !run_blocking(move || location.is_none_or(has_no_key)).await {
+        let loses_old_secrets = run_blocking(move || location.is_none_or(has_no_key)).await;
+        if !loses_old_secrets {
             kinds.retain(|kind| kind != OLD_SECRETS);
         }
         kinds
     }
 
-    /// Returns the models that have records, except those that a plan carries across the restart.
+    /// Returns the models whose records a database without a data directory would lose. Those that
+    /// a plan exports and imports again are left out, unless the daemon cannot log in to export
+    /// them.
     async fn erased_models(&self, launch: &Launch) -> BTreeSet<String> {
         let adapter = &self.catalog.adapter;
         let models = volatile::models(adapter, launch).await.unwrap_or_default();

@@ -1,9 +1,15 @@
-//! Tracks which load balancers poll this host, and which readiness each has acknowledged. A wait
-//! for the balancers can end early once all have acknowledged the current readiness.
+//! Tracks which load balancers poll this host, and which readiness (in rotation or drained) each
+//! has seen. A drain's wait for the balancers can end early once all have *acknowledged* the
+//! current readiness. There are three kinds of poll:
 //!
-//! Only a balancer that sends its name in the agent check can acknowledge. Without names, two
-//! balancers behind one address look like one, and a monitoring probe looks like a balancer. A
-//! client of `/ready` cannot acknowledge either, because it may need several failed checks to react.
+//! | Poll | Acknowledges |
+//! |---|---|
+//! | An HAProxy agent check that sends the balancer's name | Yes |
+//! | An agent check without a name | No. Two balancers behind one address would look like one, and a monitoring probe like a balancer |
+//! | An HTTP request for `/ready` | No. Its sender may need several failed checks to react |
+//!
+//! A poll of the last two kinds is *anonymous*. While there is a recent one, some balancer's view
+//! is unknown, so nothing counts as acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,14 +26,16 @@ pub(crate) const POLL_TIMEOUT: Millis = Millis::seconds(60);
 pub(crate) const ABSENCE_TIME: Millis = Millis::seconds(600);
 /// How long a new daemon listens before it assumes that it has seen every balancer.
 const DISCOVERY_TIME: Millis = Millis::seconds(5);
-/// Bounds the memory that clients of the port can use. Further balancers count as unnamed.
-const NAMED_MAX: usize = 64;
+/// Bounds the memory that clients of the port can use. The polls of further balancers count as
+/// anonymous.
+const TRACKED_MAX: usize = 64;
 
 /// The balancers that have polled recently. They are stored for the next daemon, because a slow one
 /// may not poll within its `DISCOVERY_TIME`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownBalancers {
     named: BTreeSet<(IpAddr, String)>,
+    /// There was a recent anonymous poll.
     has_unnamed: bool,
 }
 
@@ -39,12 +47,12 @@ pub(crate) struct Balancers {
     named: BTreeMap<(IpAddr, String), Acknowledgement>,
     /// The named balancers that polled the previous daemon and have not polled this one yet.
     expected: BTreeSet<(IpAddr, String)>,
-    /// The time of the last poll that acknowledged nothing.
-    unnamed_ms: Option<u64>,
+    /// The time of the last anonymous poll.
+    anonymous_poll_ms: Option<u64>,
     /// The time of the last agent check without a name.
     nameless_check_ms: Option<u64>,
     /// The addresses that have repeated such a check, with the time of the last one.
-    nameless: BTreeMap<IpAddr, u64>,
+    nameless_checkers: BTreeMap<IpAddr, u64>,
     /// The clients of `/ready`: when each last asked, and whether that was a repetition.
     ready_clients: BTreeMap<IpAddr, (u64, bool)>,
     /// The time of the last poll of any kind.
@@ -59,9 +67,9 @@ impl Balancers {
             started_ms: now_ms,
             named: BTreeMap::new(),
             expected: BTreeSet::new(),
-            unnamed_ms: None,
+            anonymous_poll_ms: None,
             nameless_check_ms: None,
-            nameless: BTreeMap::new(),
+            nameless_checkers: BTreeMap::new(),
             ready_clients: BTreeMap::new(),
             polled_ms: None,
             has_hooks: false,
@@ -73,10 +81,12 @@ impl Balancers {
         self.expected = known.named;
         self.polled_ms = Some(self.started_ms);
         if known.has_unnamed {
-            self.record_unnamed(self.started_ms);
+            self.record_anonymous(self.started_ms);
         }
     }
 
+    /// Returns what the next daemon should know: the balancers that have polled recently, or are
+    /// still expected.
     pub(crate) fn known(&self, now_ms: u64) -> KnownBalancers {
         let recent = self
             .named
@@ -92,10 +102,13 @@ impl Balancers {
                 .chain(expected)
                 .cloned()
                 .collect(),
-            has_unnamed: self
-                .unnamed_ms
-                .is_some_and(|at_ms| is_recent(at_ms, now_ms)),
+            has_unnamed: self.has_anonymous_poll(now_ms),
         }
+    }
+
+    fn has_anonymous_poll(&self, now_ms: u64) -> bool {
+        self.anonymous_poll_ms
+            .is_some_and(|at_ms| is_recent(at_ms, now_ms))
     }
 
     /// Records that the balancer with this address and name has received a response.
@@ -104,26 +117,29 @@ impl Balancers {
         self.expected.remove(&balancer);
         self.named
             .retain(|_, last| is_recent(last.since_ms, poll.since_ms));
-        if self.named.len() >= NAMED_MAX && !self.named.contains_key(&balancer) {
-            return self.record_unnamed(poll.since_ms);
+        if self.named.len() >= TRACKED_MAX && !self.named.contains_key(&balancer) {
+            return self.record_anonymous(poll.since_ms);
         }
+        // Polls are served concurrently, so an older one can finish later.
         let last = self.named.entry(balancer).or_insert(poll);
         if last.since_ms <= poll.since_ms {
             *last = poll;
         }
     }
 
-    /// Records an agent check without a name. A single one from the address of a named balancer is
-    /// ignored, because HAProxy abandons a check before it sends its name if it has stalled.
+    /// Records an agent check without a name. A single one from the address of a named balancer
+    /// does not count as anonymous, because HAProxy abandons a check before it sends its name if it
+    /// has stalled.
     pub(crate) fn record_nameless_check(&mut self, client: IpAddr, now_ms: u64) {
         let previous_ms = self.nameless_check_ms.replace(now_ms);
         let is_repeated = previous_ms.is_some_and(|at_ms| is_recent(at_ms, now_ms));
-        self.nameless.retain(|_, at_ms| is_recent(*at_ms, now_ms));
-        if is_repeated && self.nameless.len() < NAMED_MAX {
-            self.nameless.insert(client, now_ms);
+        self.nameless_checkers
+            .retain(|_, at_ms| is_recent(*at_ms, now_ms));
+        if is_repeated && self.nameless_checkers.len() < TRACKED_MAX {
+            self.nameless_checkers.insert(client, now_ms);
         }
         if is_repeated || !self.named.keys().any(|(address, _)| *address == client) {
-            self.record_unnamed(now_ms);
+            self.record_anonymous(now_ms);
         }
     }
 
@@ -131,10 +147,10 @@ impl Balancers {
         self.ready_clients
             .retain(|_, (at_ms, _)| is_recent(*at_ms, now_ms));
         let is_repeated = self.ready_clients.contains_key(&client);
-        if is_repeated || self.ready_clients.len() < NAMED_MAX {
+        if is_repeated || self.ready_clients.len() < TRACKED_MAX {
             self.ready_clients.insert(client, (now_ms, is_repeated));
         }
-        self.record_unnamed(now_ms);
+        self.record_anonymous(now_ms);
     }
 
     /// Returns the addresses that keep asking `/ready`. A single request is probably an operator's.
@@ -145,9 +161,9 @@ impl Balancers {
         pollers.map(|(address, _)| address.to_canonical()).collect()
     }
 
-    /// Records a poll that proves nothing about where its sender routes clients.
-    pub(crate) const fn record_unnamed(&mut self, now_ms: u64) {
-        self.unnamed_ms = Some(now_ms);
+    /// Records an anonymous poll, which proves nothing about where its sender routes clients.
+    pub(crate) const fn record_anonymous(&mut self, now_ms: u64) {
+        self.anonymous_poll_ms = Some(now_ms);
         self.polled_ms = Some(now_ms);
     }
 
@@ -156,13 +172,14 @@ impl Balancers {
     }
 
     /// Whether a balancer is known to take this node out of rotation for a drain.
-    pub(crate) fn follow_drains(&self, now_ms: u64) -> bool {
+    pub(crate) fn any_follows_drains(&self, now_ms: u64) -> bool {
         self.has_hooks
-            || !self.addresses(now_ms).is_empty()
+            || !self.agent_check_addresses(now_ms).is_empty()
             || !self.ready_pollers(now_ms).is_empty()
     }
 
-    /// Whether nothing has asked this host for its readiness within `ABSENCE_TIME`.
+    /// Whether this host seems to have no balancer: none has polled within `ABSENCE_TIME`, or none
+    /// has ever polled and `DISCOVERY_TIME` has passed.
     pub(crate) const fn are_absent(&self, now_ms: u64) -> bool {
         match self.polled_ms {
             Some(at_ms) => now_ms.saturating_sub(at_ms) >= ABSENCE_TIME.0,
@@ -171,32 +188,28 @@ impl Balancers {
     }
 
     /// Returns the addresses of the balancers that use the agent check.
-    pub(crate) fn addresses(&self, now_ms: u64) -> BTreeSet<IpAddr> {
+    pub(crate) fn agent_check_addresses(&self, now_ms: u64) -> BTreeSet<IpAddr> {
         let named = self
             .known(now_ms)
             .named
             .into_iter()
             .map(|(address, _)| address);
-        let nameless = self
-            .nameless
+        let nameless_checkers = self
+            .nameless_checkers
             .iter()
             .filter(|(_, at_ms)| is_recent(**at_ms, now_ms));
         named
-            .chain(nameless.map(|(address, _)| *address))
+            .chain(nameless_checkers.map(|(address, _)| *address))
             .map(|it| it.to_canonical())
             .collect()
     }
 
-    /// Returns the readiness that every balancer has acknowledged, if there is one.
+    /// Returns the readiness that every balancer has acknowledged, with the time of the oldest of
+    /// their polls. Returns `None` if they disagree, or if some balancer's view may be unknown.
     pub(crate) fn acknowledgement(&self, now_ms: u64) -> Option<Acknowledgement> {
         let is_discovering = now_ms.saturating_sub(self.started_ms) < DISCOVERY_TIME.0;
         let is_expecting = !self.expected.is_empty() && is_recent(self.started_ms, now_ms);
-        if is_discovering
-            || is_expecting
-            || self
-                .unnamed_ms
-                .is_some_and(|at_ms| is_recent(at_ms, now_ms))
-        {
+        if is_discovering || is_expecting || self.has_anonymous_poll(now_ms) {
             return None;
         }
         let mut polls = self
@@ -235,7 +248,7 @@ mod tests {
     fn poll_is_remembered_for_ten_minutes() {
         let mut balancers = Balancers::new(0);
         assert!(!balancers.are_absent(1_000) && balancers.are_absent(5_000));
-        balancers.record_unnamed(6_000);
+        balancers.record_anonymous(6_000);
         let mut restarted = Balancers::new(0);
         restarted.resume(balancers.known(u64::MAX));
         assert!(!balancers.are_absent(605_000) && balancers.are_absent(606_000));
@@ -272,10 +285,10 @@ mod tests {
     #[test]
     fn unnamed_or_too_many_balancers_prevent_acknowledgement() {
         let balancers = &mut Balancers::new(0);
-        balancers.record_unnamed(5_000);
+        balancers.record_anonymous(5_000);
         assert_eq!(poll(balancers, "a", true, 65_000), None);
         assert!(poll(balancers, "a", true, 66_000).is_some());
-        for number in 0..NAMED_MAX {
+        for number in 0..TRACKED_MAX {
             poll(balancers, &number.to_string(), true, 66_000);
         }
         assert_eq!(poll(balancers, "a", true, 67_000), None);
@@ -297,7 +310,7 @@ mod tests {
         assert_eq!(poll(next, "fast", true, 15_000), None);
         assert!(poll(next, "slow", true, 31_000).is_some());
 
-        previous.record_unnamed(1_000);
+        previous.record_anonymous(1_000);
         let next = &mut restart(previous);
         poll(next, "slow", true, 15_000);
         assert_eq!(poll(next, "fast", true, 15_000), None);

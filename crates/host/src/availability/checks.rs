@@ -88,6 +88,7 @@ impl Check {
             .map(|why| format!("{why:#}"))
     }
 
+    /// Builds the HTTP client for Prometheus, from `ca_file` and `headers_file`. Blocking.
     fn client(&self, time_limit: Duration) -> anyhow::Result<reqwest::Client> {
         let name = |key: &str, path: &PathBuf| format!("{key}: {}", path.display());
         let trust = match &self.ca_file {
@@ -98,26 +99,11 @@ impl Check {
                 TlsTrust::Custom(trusted.map_err(|error| anyhow!("ca_file: {error}"))?)
             }
         };
-        let text = self
-            .headers_file
-            .as_ref()
-            .map(|path| read_text(path).with_context(|| name("headers_file", path)));
-        let mut headers = HeaderMap::new();
-        for (index, line) in text.transpose()?.unwrap_or_default().lines().enumerate() {
-            if line.trim().is_empty() || line.starts_with('#') {
-                continue;
-            }
-            let header = line.split_once(':').and_then(|(name, value)| {
-                name.trim()
-                    .parse::<HeaderName>()
-                    .ok()
-                    .zip(value.trim().parse().ok())
-            });
-            let (name, value) = header.with_context(|| {
-                format!("headers_file: line {}: expected `Name: value`", index + 1)
-            })?;
-            headers.append(name, value);
-        }
+        let text = match &self.headers_file {
+            None => String::new(),
+            Some(path) => read_text(path).with_context(|| name("headers_file", path))?,
+        };
+        let headers = parse_headers(&text)?;
         // A redirect could take the headers to another host.
         let redirects = if headers.is_empty() {
             Policy::default()
@@ -171,6 +157,24 @@ impl Check {
     }
 }
 
+/// Parses `Name: value` lines, and skips blank lines and comments.
+fn parse_headers(text: &str) -> anyhow::Result<HeaderMap> {
+    let mut headers = HeaderMap::new();
+    for (index, line) in text.lines().enumerate() {
+        if line.trim().is_empty() || line.starts_with('#') {
+            continue;
+        }
+        let header = line.split_once(':').and_then(|(name, value)| {
+            let name: HeaderName = name.trim().parse().ok()?;
+            Some((name, value.trim().parse().ok()?))
+        });
+        let (name, value) = header
+            .with_context(|| format!("headers_file: line {}: expected `Name: value`", index + 1))?;
+        headers.append(name, value);
+    }
+    Ok(headers)
+}
+
 async fn query_prometheus(
     client: &reqwest::Client,
     server: &str,
@@ -194,10 +198,8 @@ async fn query_prometheus(
 /// Extracts the labels and values of an instant vector or a scalar. See "Expression query result
 /// formats" in the Prometheus HTTP API documentation.
 fn values(response: &Value) -> anyhow::Result<Vec<(String, f64)>> {
-    let (kind, result) = (
-        response["data"]["resultType"].as_str(),
-        &response["data"]["result"],
-    );
+    let kind = response["data"]["resultType"].as_str();
+    let result = &response["data"]["result"];
     let parse_value = |sample: &Value| sample[1].as_str().and_then(|text| text.parse().ok());
     let values: Option<Vec<_>> = match kind {
         Some("scalar") => parse_value(result).map(|value| vec![(String::new(), value)]),

@@ -1,4 +1,9 @@
-//! Finds out whether a drain separates clients from their data.
+//! Finds out whether draining this node would separate clients from their writes, so that the
+//! operator can be warned.
+//!
+//! A load balancer that follows the node's readiness moves its clients to another node during a
+//! drain. Aegis replicates only part of its data, so what they write there can stay there: it is
+//! *stranded* once they return.
 
 use std::time::Duration;
 
@@ -10,7 +15,8 @@ use crate::availability::readiness::ReadinessSwitch;
 /// Leaves time to respond within the 3 seconds that a preview waits for a host.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether a drain moves this node's clients to a node that does not share their data (R20).
+/// Whether a load balancer moves this node's clients during a drain, and the node has data that
+/// Aegis does not replicate.
 pub(crate) async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
     match adapter.as_aegis() {
         Ok(aegis) => readiness.is_followed() && aegis.has_unreplicated_data().await,
@@ -18,7 +24,8 @@ pub(crate) async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitc
     }
 }
 
-/// Like `strands_writes`, for a preview. A database that is too slow to count may have such data.
+/// Like `strands_writes`, with a timeout for a plan's preview. A database that responds too slowly
+/// may have such data, so it gets the warning.
 pub async fn may_strand_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
     let counted = timeout(PREVIEW_TIMEOUT, strands_writes(adapter, readiness));
     counted.await.unwrap_or(true)

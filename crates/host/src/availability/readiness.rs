@@ -1,5 +1,10 @@
-//! The node's readiness, which tells load balancers whether to send clients to its database, and
-//! the HAProxy agent-check server that exposes it. The host's event loop (`driver`) sets the value.
+//! The node's readiness, which tells load balancers whether to send clients to its database. The
+//! host's event loop (`driver`) sets the value.
+//!
+//! A balancer polls it in one of two ways: with an HTTP request for `/ready`, which the `server`
+//! crate serves, or with HAProxy's *agent check*, a one-line TCP exchange that this file serves.
+//! Each poll is recorded in `Balancers`, so that a drain knows when every balancer has seen
+//! (*acknowledged*) it.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -107,6 +112,7 @@ impl ReadinessSwitch {
         self.balancers.borrow().acknowledgement(since_boot_ms())
     }
 
+    /// Whether no load balancer has polled for so long that this host is assumed to have none.
     pub fn has_no_balancer(&self) -> bool {
         self.balancers.borrow().are_absent(since_boot_ms())
     }
@@ -116,22 +122,26 @@ impl ReadinessSwitch {
         self.balancers.send_modify(Balancers::record_hooks);
     }
 
+    /// Whether a load balancer is known to move this node's clients away during a drain.
     pub(crate) fn is_followed(&self) -> bool {
-        self.balancers.borrow().follow_drains(since_boot_ms())
+        self.balancers.borrow().any_follows_drains(since_boot_ms())
     }
 
+    /// Returns the addresses of the load balancers that use the agent check.
     pub(crate) fn agent_check_clients(&self) -> BTreeSet<IpAddr> {
-        self.balancers.borrow().addresses(since_boot_ms())
+        self.balancers
+            .borrow()
+            .agent_check_addresses(since_boot_ms())
     }
 
     /// Loads the previous daemon's balancers from `path`, and returns the task that keeps the file
-    /// current. Call it before the listeners serve. Blocking.
+    /// current. Call it before any poll is served. Blocking.
     pub fn remember_balancers(&self, path: PathBuf) -> impl Future<Output = ()> + use<> {
         // The file exists from the first poll until the balancers count as absent.
         let mut stored = json_file::read::<KnownBalancers>(&path).unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the known load balancers");
-            // Any balancer may have been listed.
-            self.record_unnamed_poll();
+            // The file may have listed any balancer, so assume one whose view is unknown.
+            self.record_anonymous_poll();
             None
         });
         if let Some(known) = stored.clone() {
@@ -145,6 +155,7 @@ impl ReadinessSwitch {
                 let known = match poll.await {
                     Ok(Ok(())) => Some(polls.borrow().known(since_boot_ms())),
                     Ok(Err(_)) => return,
+                    // No poll for `ABSENCE_TIME`, so the file is removed.
                     Err(_) => None,
                 };
                 if known.is_some() && known == stored {
@@ -169,7 +180,7 @@ impl ReadinessSwitch {
         let _ = self.balancers.subscribe().changed().await;
     }
 
-    /// Returns the addresses that keep polling this host in either way.
+    /// Returns the addresses that keep polling this host, by agent check or through `/ready`.
     pub(crate) fn balancer_addresses(&self) -> BTreeSet<IpAddr> {
         let pollers = self.balancers.borrow().ready_pollers(since_boot_ms());
         &pollers | &self.agent_check_clients()
@@ -181,9 +192,9 @@ impl ReadinessSwitch {
     }
 
     /// Records a poll that acknowledges nothing.
-    fn record_unnamed_poll(&self) {
+    fn record_anonymous_poll(&self) {
         self.balancers
-            .send_modify(|balancers| balancers.record_unnamed(since_boot_ms()));
+            .send_modify(|balancers| balancers.record_anonymous(since_boot_ms()));
     }
 }
 
@@ -228,12 +239,14 @@ async fn answer_poll(mut stream: TcpStream, client: IpAddr, switch: &ReadinessSw
         return;
     }
     let _ = stream.shutdown().await;
+    // A balancer that is configured with `agent-send` sends its name.
     let (mut name, mut stream) = (Vec::new(), stream.take(NAME_LEN_MAX));
     // A reset also counts as closed.
     let is_closed = tokio::time::timeout(EXCHANGE_TIMEOUT, stream.read_to_end(&mut name))
         .await
         .is_ok();
     let name = String::from_utf8_lossy(&name).trim().to_owned();
+    // A name that reaches the limit may be truncated, so it identifies nothing.
     if name.is_empty() || stream.limit() == 0 {
         tracing::debug!(%client, "received an agent check without a name");
         switch
@@ -278,7 +291,7 @@ mod tests {
         let path = directory.path().join("balancers.json");
         let switch = ReadinessSwitch::new(State::Ready, "");
         tokio::spawn(switch.remember_balancers(path.clone()));
-        switch.record_unnamed_poll();
+        switch.record_anonymous_poll();
         for is_expected in [true, false] {
             tokio::time::sleep(Duration::from_secs(400)).await;
             assert_eq!(path.exists(), is_expected);
@@ -291,7 +304,7 @@ mod tests {
         let path = directory.path().join("balancers.json");
         let [first, second] = [(); 2].map(|()| ReadinessSwitch::new(State::Ready, ""));
         let store = first.remember_balancers(path.clone());
-        first.record_unnamed_poll();
+        first.record_anonymous_poll();
         drop(first);
         store.await;
         drop(second.remember_balancers(path));

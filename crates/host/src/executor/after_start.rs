@@ -1,4 +1,12 @@
-//! Runs the `after_start` hook, which makes a started database usable, for example by unsealing it.
+//! Runs the operator's `after_start` hook, which makes a started database usable, for example by
+//! unsealing its vault.
+//!
+//! The hook must succeed once for each process of the database. `HookRunner::last_started`
+//! remembers the last process and its result, so several callers can ask for the hook without
+//! running it twice.
+//!
+//! While firewall rules shut clients out for a restart (the *fence*), the hook may not reach the
+//! database either. The start then runs it in the background, and `finish_after_start` collects it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +20,16 @@ use super::HookRunner;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The hook's state for one process of the database.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct AfterStart {
+    process: ProcessIdentity,
+    /// The hook has succeeded, or is no longer needed because the process has exited.
+    is_done: bool,
+}
+
 impl HookRunner {
-    /// Runs the hook, unless it has succeeded for this process.
+    /// Runs the hook for a process that has just started, unless it has succeeded for that process.
     pub(super) async fn on_started(
         &self,
         process: ProcessIdentity,
@@ -36,17 +52,28 @@ impl HookRunner {
         self.last_started.try_lock().is_err()
     }
 
+    /// Runs the hook until it succeeds, its time is up or the process exits. If it has already failed
+    /// for this process and `always_retries` is false, it gets only one attempt.
     async fn run_after_start(
         &self,
         process: ProcessIdentity,
         time_limit: Duration,
-        repeats: bool,
+        always_retries: bool,
     ) -> Result<(), Failure> {
+        let done = Some(AfterStart {
+            process,
+            is_done: true,
+        });
+        let unfinished = Some(AfterStart {
+            process,
+            is_done: false,
+        });
         let mut last = self.last_started.lock().await;
-        if *last == Some((process, true)) {
+        if *last == done {
             return Ok(());
         }
-        let is_first = last.replace((process, false)) != Some((process, false));
+        let retries = always_retries || *last != unfinished;
+        *last = unfinished;
         // The hook of a release that has crashed must not delay that of its rollback.
         let exited = async {
             sleep(RETRY_INTERVAL).await;
@@ -55,26 +82,27 @@ impl HookRunner {
             }
         };
         tokio::select! {
-            result = self.repeat_after_start(process, time_limit, repeats || is_first) => result?,
+            result = self.run_hook_command(process, time_limit, retries) => result?,
             () = exited => {}
         }
-        *last = Some((process, true));
+        *last = done;
         Ok(())
     }
 
-    /// Repeats the hook until it succeeds, because the database may not have opened its port yet. If
-    /// the process exits, verification reports that instead.
-    async fn repeat_after_start(
+    /// Runs the hook's command. With `retries` it repeats a failure, because the database may not have
+    /// opened its port yet. An exit of the database is no error here: verification reports it.
+    async fn run_hook_command(
         &self,
         process: ProcessIdentity,
         time_limit: Duration,
-        repeats: bool,
+        retries: bool,
     ) -> Result<(), Failure> {
         let started = Instant::now();
         let time_left = || time_limit.saturating_sub(started.elapsed());
         let command = match self.load_config().await {
             Ok((_, hooks)) => hooks.after_start,
-            // Most hosts have no such hook, and a database that needs it fails its verification.
+            // An unreadable configuration does not fail the start. Most hosts have no such hook, and a
+            // database that needs it fails its verification.
             Err(why) => {
                 tracing::warn!(
                     why = format!("{why:#}"),
@@ -88,7 +116,7 @@ impl HookRunner {
                 break;
             }
             // An attempt without time to finish would replace this error with a timeout.
-            if !repeats || time_left() < RETRY_INTERVAL * 4 {
+            if !retries || time_left() < RETRY_INTERVAL * 4 {
                 let why = format!("hook after_start failed: {error}");
                 tracing::warn!("{why}");
                 return Err(Failure::new(FailureKind::Permanent, why));
@@ -97,9 +125,9 @@ impl HookRunner {
         }
         Ok(())
     }
-
-    /// Runs the hook in the background for a process that is being verified and that this daemon did
-    /// not start. A process manager completes a restart even if the daemon is killed.
+    /// Runs the hook in the background if the node is being verified and the hook has not run for
+    /// its process. That happens if the daemon was killed during the restart, which the process
+    /// manager then completed.
     pub(super) fn run_missed_after_start(self: &Arc<Self>, ledger: &Ledger, probe: &HealthProbe) {
         let (Some(Step::Verifying), Some(work), Some(process)) =
             (ledger.step(), &ledger.work, probe.process)
@@ -113,7 +141,7 @@ impl HookRunner {
         let is_missed = self
             .last_started
             .try_lock()
-            .is_ok_and(|last| process.is_running() && last.is_none_or(|(it, _)| it != process));
+            .is_ok_and(|last| process.is_running() && last.is_none_or(|it| it.process != process));
         if is_missed {
             let (runner, time_limit) =
                 (Arc::clone(self), work.intent.deadlines.start.as_duration());

@@ -77,6 +77,7 @@ impl Executor {
         let staged = stage_binary(&binary_path, &target.digest)
             .await
             .map_err(binary_failure)?;
+        // Run the binary once, to find out early if it cannot execute on this host.
         let probe = BinaryProbe {
             owner: self.other_database_user().await,
             environment: match &self.protector {
@@ -123,7 +124,8 @@ impl Executor {
             group: UNPRIVILEGED,
             groups: Vec::new(),
         };
-        Some(running.map_or_else(unprivileged, |(owner, _)| owner)).filter(|owner| owner.user != 0)
+        let owner = running.map_or_else(unprivileged, |(owner, _)| owner);
+        (owner.user != 0).then_some(owner)
     }
 
     /// Stores the release repository's root metadata as this host's trust anchor, as soon as the
@@ -323,7 +325,9 @@ impl Executor {
                 ),
             ));
         };
-        let awaits_data = self.awaits_data(*digest, not_after_ms.is_some()).await;
+        // The binary must not start either while its data has yet to be copied or restored.
+        let has_permit = not_after_ms.is_some();
+        let awaits_data = self.awaits_data(*digest, has_permit).await;
         prepared_file
             .set_locked(locked || awaits_data)
             .await
@@ -337,6 +341,7 @@ impl Executor {
     }
 }
 
+/// Returns a path from which the running binary can be read, even if its file has been replaced.
 async fn running_executable(process: &dyn ProcessManager) -> Result<PathBuf, Failure> {
     match process.find_process().await.map_err(process_failure)? {
         Some(identity) => Ok(PathBuf::from(format!("/proc/{}/exe", identity.pid))),

@@ -1,8 +1,13 @@
-//! The executor's actions on the database's data.
+//! The executor's actions on the database's data. Most of them call the `Protector`, which runs the
+//! data checks: it counts the records around a restart, and copies or restores files while the
+//! database is stopped. Without a protector, the checks are disabled.
 //!
-//! It runs the data checks (`protection`), which detect records lost in a restart. While the
-//! database is stopped, it also copies or restores the data directory, or restores one of the
-//! database's own backups.
+//! Two kinds of saved data can be restored. A *whole copy* is the copy of the data directory that
+//! `--back-up-data` makes for a rollback. A *database backup* is written by the database itself,
+//! and restored by the operator's hook.
+//!
+//! The *start lock* removes the installed binary's execute permission. It keeps the process manager
+//! from starting the database before its files are ready.
 
 use aegis_updates_host_os::{run_blocking, start_lock, step_span};
 use aegis_updates_model::base::digest::Digest;
@@ -18,7 +23,8 @@ use super::failures::process_failure;
 use crate::protection::reboot;
 
 impl Executor {
-    /// Returns why this host would refuse a drain that accepts no loss.
+    /// Fails with the reason for which this host would refuse an operator's drain, if that drain
+    /// accepted no loss of data.
     pub async fn preview_drain(&self) -> Result<(), Objection> {
         let Some(protector) = &self.protector else {
             return Ok(());
@@ -38,6 +44,8 @@ impl Executor {
             aegis.retry_login();
         }
         match Box::pin(reboot::check_restore(protector, target)).await {
+            // The restore would lose data, and the operator has not accepted that with
+            // `--accept-loss`.
             Err(refusal @ Objection::WouldLose { .. }) => Err(refusal.into()),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -52,31 +60,24 @@ impl Executor {
         let Some(protector) = &self.protector else {
             return Ok(EffectOutput::Nothing);
         };
-        if let (DataEffect::Rehearse(_), Ok(aegis)) = (effect, self.adapter.as_aegis()) {
-            aegis.retry_login();
-        }
-        // A release is rolled back if it refuses a login that worked before the stop (R14), so the
-        // counts before the stop must test that login.
-        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
-            && let Some(aegis) = self.adapter.as_aegis().ok().filter(|_| !task.is_rollback)
-        {
-            aegis.forget_session();
-        }
+        self.reset_login(effect);
         let work = self.latest.borrow().work().cloned();
         let run = || Box::pin(protector.run(effect, work.as_ref(), cancel));
         let steps = async {
             if let DataEffect::Protect(task) = effect {
                 self.stop_dependents(task.stop_timeout).await;
             }
-            let is_hook_running = self.hook_runner.is_after_start_running();
+            let was_hook_running = self.hook_runner.is_after_start_running();
             match (effect, run().await) {
-                // The hook may be about to unseal the vault.
+                // The database withheld some data while the `after_start` hook, which may unseal its
+                // vault, was still running. Compare the counts again after the hook.
                 (DataEffect::Compare, Err(_))
-                    if is_hook_running && protector.fence.lacks_only_access().await =>
+                    if was_hook_running && protector.fence.lacks_only_access().await =>
                 {
                     self.await_hook().await?;
                     run().await
                 }
+                // The replay has let clients in, so the commands that follow a start can now finish.
                 (DataEffect::Replay, Ok(outcome)) => self.collect_start().await.map(|()| outcome),
                 (_, result) => result,
             }
@@ -86,6 +87,24 @@ impl Executor {
         outcome
             .ok_or_else(Failure::cancelled)?
             .map(EffectOutput::Data)
+    }
+
+    /// Makes the steps before a stop test the daemon's login to Aegis afresh.
+    fn reset_login(&self, effect: &DataEffect) {
+        let Ok(aegis) = self.adapter.as_aegis() else {
+            return;
+        };
+        // A login that was refused earlier gets another attempt, because the password may have changed.
+        if matches!(effect, DataEffect::Rehearse(_)) {
+            aegis.retry_login();
+        }
+        // A release is rolled back if it refuses a login that worked before the stop. An old session
+        // does not show that the login still works.
+        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
+            && !task.is_rollback
+        {
+            aegis.forget_session();
+        }
     }
 
     /// Checks that the data directory can be copied. Runs when the release is downloaded, while
@@ -105,10 +124,12 @@ impl Executor {
         protector.check_whole_copy().await
     }
 
-    /// Prepares for a stop, and returns whether the process manager must not restart the database.
+    /// Prepares for a stop. Returns whether the database must then stay down, because a whole copy
+    /// will be restored.
     ///
-    /// If files are copied or restored before the installed binary starts, this takes the start
-    /// lock. The swap normally has, but a restart or a retry installs nothing.
+    /// If files must be copied or restored before the installed binary starts, this takes the start
+    /// lock. The swap of the binary has normally done so, but a plain restart or a retry has no
+    /// swap.
     pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
         if let Some(protector) = &self.protector {
             step_span("outgoing_writes", protector.fence.before_stop()).await;
@@ -123,8 +144,11 @@ impl Executor {
         Ok(protector.has_whole_copy(installed).await)
     }
 
-    /// Whether this binary must be installed with the start lock. Only a swap under a permit leads
-    /// to the restore of a `--back-up-data` copy, because a reverted node keeps its current data.
+    /// Whether this binary must be installed with the start lock, because files will be copied or
+    /// restored before it starts.
+    ///
+    /// A swap without the leader's permit abandons an update before the restart. The node keeps its
+    /// current data then, so a whole copy does not count.
     pub(super) async fn awaits_data(&self, binary: Digest, has_permit: bool) -> bool {
         let Some(protector) = &self.protector else {
             return false;
@@ -133,6 +157,7 @@ impl Executor {
             || has_permit && protector.has_whole_copy(binary).await
     }
 
+    /// Whether a whole copy must be restored before this binary starts.
     pub(super) async fn has_whole_copy(&self, binary: Digest) -> bool {
         match &self.protector {
             Some(protector) => protector.has_whole_copy(binary).await,
@@ -144,18 +169,16 @@ impl Executor {
     async fn lock_start(&self) -> Result<(), Failure> {
         let install = self.paths.install.clone();
         let locked = run_blocking(move || start_lock::lock(&install)).await;
-        locked
-            .map_err(|error| process_failure(aegis_updates_host_managers::ManagerError::Io(error)))
+        locked.map_err(start_lock_failure)
     }
 
-    /// Restores that permission.
+    /// Restores that permission. The change of mode keeps the binary's cached digest valid.
     pub(super) async fn unlock_start(&self) -> Result<(), Failure> {
         let (install, digests) = (self.paths.install.clone(), self.digests.clone());
         let unlock =
             move || digests.keep_across(install.program(), || start_lock::unlock(&install));
         let unlocked = run_blocking(unlock).await;
-        unlocked
-            .map_err(|error| process_failure(aegis_updates_host_managers::ManagerError::Io(error)))
+        unlocked.map_err(start_lock_failure)
     }
 
     pub(super) async fn set_start_lock(&self, is_locked: bool) -> Result<EffectOutput, Failure> {
@@ -166,7 +189,8 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Called when `good` is saved as the last good binary.
+    /// Deletes the whole copies that no rollback can use, now that `good` is saved as the last good
+    /// binary.
     pub(super) async fn retire_copies(&self, good: Digest) -> Result<(), Failure> {
         match &self.protector {
             Some(protector) => protector.retire_whole_copies(good).await,
@@ -180,12 +204,10 @@ impl Executor {
         self.check_can_stay_down().await
     }
 
+    /// Fails if the process manager cannot keep the database stopped during a copy or a restore.
     async fn check_can_stay_down(&self) -> Result<(), Failure> {
-        let needs = self
-            .process
-            .service_needs()
-            .await
-            .map_err(process_failure)?;
+        let needs = self.service_needs().await?;
+        // The plan will give the unit the longer stop timeout that this needs.
         if needs.stop_guard.is_some_and(|it| it.extends_stop_timeout()) {
             return Ok(());
         }
@@ -196,13 +218,8 @@ impl Executor {
     /// Restores a database backup with the restore hook. If the database is running, a previous
     /// daemon process already restored the backup and started it.
     pub(super) async fn restore(&self, restore: &Restore) -> Result<(), Failure> {
-        if self
-            .process
-            .find_process()
-            .await
-            .map_err(process_failure)?
-            .is_some()
-        {
+        let running = self.process.find_process().await.map_err(process_failure)?;
+        if running.is_some() {
             return Ok(());
         }
         // Nothing may start the binary during the restore.
@@ -231,4 +248,8 @@ impl Executor {
             None => Ok(()),
         }
     }
+}
+
+fn start_lock_failure(error: aegis_updates_host_os::files::Error) -> Failure {
+    process_failure(aegis_updates_host_managers::ManagerError::Io(error))
 }

@@ -1,5 +1,14 @@
-//! Orders a restart's own commands around the fence (R18). Dependent units stop before it and start
-//! after it. The commands that follow a start run beside the verification.
+//! Runs the commands that surround a restart at times when they can reach the database.
+//!
+//! During a restart, firewall rules shut clients out (the *fence*). That includes the systemd units
+//! that depend on the database, the `after_start` hook and the process manager's own commands after
+//! a start. If the restart waited for one of them, each would wait for the other. Therefore:
+//!
+//! - Dependent units stop before the fence is raised, and start after it has ended.
+//! - The commands that follow a start run in the background, and their results are collected once
+//!   clients are let in.
+//!
+//! This file also passes the executor's other requests on to the fence.
 
 use aegis_updates_host_managers::ManagerError;
 use aegis_updates_model::base::digest::Digest;
@@ -17,7 +26,8 @@ impl Executor {
             .is_some_and(|it| it.fence.shuts_clients_out())
     }
 
-    /// Lets the dependent units finish their writes. After a failure, they stop with the database.
+    /// Stops the dependent units while they can still finish their writes. If that fails, they stop
+    /// together with the database.
     pub(super) async fn stop_dependents(&self, time_limit: Millis) {
         if !self.adapter.can_refuse_clients() || self.shuts_clients_out() {
             return;
@@ -32,7 +42,8 @@ impl Executor {
         }
     }
 
-    /// Starts them once clients are let in. An earlier start could leave them failed.
+    /// Starts the dependent units again once clients are let in. An earlier start could leave them
+    /// failed. Called every second.
     pub(super) async fn start_dependents(&self) -> Result<(), ManagerError> {
         let Ok(_lock) = self.dependents_lock.try_lock() else {
             return Ok(());
@@ -44,23 +55,22 @@ impl Executor {
                     Some(Step::BackingUp | Step::Swapping | Step::Restarting)
                 )
         };
-        let must_wait = self.adapter.can_refuse_clients()
-            && self
-                .protector
-                .as_ref()
-                .is_some_and(|it| !it.fence.has_given_up())
+        let protector = self.protector.as_ref();
+        let may_raise_fence = self.adapter.can_refuse_clients()
+            && protector.is_some_and(|it| !it.fence.has_given_up());
+        // Until the ledger is known, a restart may be in progress.
+        let must_wait = may_raise_fence
             && self
                 .latest
                 .borrow()
                 .ledger
                 .as_ref()
                 .is_none_or(is_restarting);
-        match must_wait || self.shuts_clients_out() {
-            true => Ok(()),
-            false => self.process.start_dependents().await,
+        if must_wait || self.shuts_clients_out() {
+            return Ok(());
         }
+        self.process.start_dependents().await
     }
-
     /// Waits for the `after_start` hook of the process that is being verified.
     pub(super) async fn await_hook(&self) -> Result<(), Failure> {
         let Some(time_limit) = self.start_timeout() else {
@@ -76,33 +86,36 @@ impl Executor {
         }
     }
 
-    /// Collects the results of the hook and of the manager's start job. Neither fails a rollback.
+    /// Waits for the `after_start` hook and for the commands that the process manager runs after a
+    /// start, such as `ExecStartPost=`. Their failure fails an update, but never a rollback.
     pub(super) async fn collect_start(&self) -> Result<(), Failure> {
-        let Some(time_limit) = self
-            .start_timeout()
-            .filter(|_| self.adapter.can_refuse_clients())
-        else {
+        let Some(time_limit) = self.start_timeout() else {
             return Ok(());
         };
-        let job = timeout(time_limit.as_duration(), self.process.finish_start());
-        let (hook, job) = tokio::join!(self.await_hook(), job);
-        if self
+        // Without a fence, the start itself has waited for both.
+        if !self.adapter.can_refuse_clients() {
+            return Ok(());
+        }
+        let manager = timeout(time_limit.as_duration(), self.process.finish_start());
+        let (hook, manager) = tokio::join!(self.await_hook(), manager);
+        let is_rollback = self
             .latest
             .borrow()
             .work()
-            .is_some_and(|it| it.is_rollback())
-        {
+            .is_some_and(|it| it.is_rollback());
+        if is_rollback {
             return Ok(());
         }
-        // The manager has its own timeout, and the soak notices if that ends the process. The release
-        // has passed its verification, and the wait may have failed the command.
-        let job = job.unwrap_or(Ok(())).map_err(|it| Failure {
+        // Our timeout is no failure. The manager has its own, and if that ends the process, the
+        // health checks after the update notice it.
+        let manager = manager.unwrap_or(Ok(()));
+        hook.and(manager.map_err(|error| Failure {
+            // The release is not to blame. It has passed its verification, and the command may have
+            // failed only because the fence made it wait.
             is_own: true,
-            ..Failure::new(FailureKind::Permanent, it.to_string())
-        });
-        hook.and(job)
+            ..Failure::new(FailureKind::Permanent, error.to_string())
+        }))
     }
-
     /// Returns the plan's start timeout while the node is being verified.
     fn start_timeout(&self) -> Option<Millis> {
         let latest = self.latest.borrow();
@@ -110,6 +123,8 @@ impl Executor {
         is_verifying.then_some(latest.work()?.intent.deadlines.start)
     }
 
+    /// Removes the firewall rules for a rollback's last attempt to start `binary`, in case they are
+    /// what keeps it from starting.
     pub(super) async fn step_aside(&self, binary: Digest) {
         if let Some(protector) = &self.protector
             && let Err(why) = protector.fence.step_aside(binary).await
@@ -118,6 +133,8 @@ impl Executor {
         }
     }
 
+    /// Stores the peers' replicated writes again after `step_aside`, and records whether the
+    /// database has started without the rules.
     pub(super) async fn step_back(&self, has_started: bool) {
         if let Some(protector) = &self.protector
             && let Err(why) = protector.fence.step_back(has_started).await
@@ -126,6 +143,8 @@ impl Executor {
         }
     }
 
+    /// After a failed restart, lets clients in if the fence no longer protects any data. Called
+    /// every second.
     pub(super) async fn review_fence(&self) {
         let probe = self.latest.borrow().probe.clone();
         if let Some((protector, probe)) = self.protector.as_ref().zip(probe)

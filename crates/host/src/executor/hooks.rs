@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use aegis_updates_host_database::AdapterError;
 use aegis_updates_host_os::{
-    ExecutorLock, MutexExt as _, ProcessIdentity, run_blocking, run_locked, run_subprocess,
+    ExecutorLock, MutexExt as _, run_blocking, run_locked, run_subprocess,
 };
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::HookName;
@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Executor;
+use super::after_start::AfterStart;
 use crate::availability::checks::{CheckFailure, Checks};
 
 /// The timeout for the `after_undrain` hook.
@@ -92,8 +93,8 @@ pub struct HookRunner {
     after_hooks_done: Mutex<bool>,
     /// Serializes the `after_drain` and `after_undrain` hooks, so that they run in order.
     hook_lock: tokio::sync::Mutex<()>,
-    /// The last process for which `after_start` has run, and whether it succeeded. Locked while it runs.
-    pub(super) last_started: tokio::sync::Mutex<Option<(ProcessIdentity, bool)>>,
+    /// The last run of the `after_start` hook. Locked while the hook runs.
+    pub(super) last_started: tokio::sync::Mutex<Option<AfterStart>>,
 }
 
 impl HookRunner {
@@ -129,8 +130,8 @@ impl HookRunner {
         Ok(run_subprocess(&select(hooks), &self.node, "", limit).await?)
     }
 
-    /// Returns a problem to report to the operator: a failing check during the soak, or a failed
-    /// `after_undrain` hook.
+    /// Returns a problem to report to the operator: a failed `after_undrain` hook, or a check that
+    /// fails during the soak (the time for which an updated node must stay healthy).
     pub(crate) fn problem(&self, step: Option<Step>) -> Option<HostProblem> {
         let check_failure = || self.check_failure.locked().clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
@@ -308,22 +309,21 @@ impl HookRunner {
         })?;
         for (name, check) in &checks {
             let result = check.run(&self.node, time_limit.as_duration()).await;
-            result.map_err(|check_failure| match check_failure {
-                CheckFailure::Failed(why) => (
+            let check = name.clone();
+            let (kind, problem, why) = match result {
+                Ok(()) => continue,
+                Err(CheckFailure::Failed(why)) => (
                     FailureKind::Permanent,
-                    ProblemKind::CheckFailed {
-                        check: name.clone(),
-                    }
-                    .because(&why),
+                    ProblemKind::CheckFailed { check },
+                    why,
                 ),
-                CheckFailure::Unknown(why) => (
+                Err(CheckFailure::Unknown(why)) => (
                     FailureKind::Transient,
-                    ProblemKind::CheckInconclusive {
-                        check: name.clone(),
-                    }
-                    .because(&why),
+                    ProblemKind::CheckInconclusive { check },
+                    why,
                 ),
-            })?;
+            };
+            return Err((kind, problem.because(&why)));
         }
         Ok(())
     }

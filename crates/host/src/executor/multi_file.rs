@@ -13,7 +13,7 @@ use aegis_updates_node::host_machine::{EffectOutput, Failure, FailureKind};
 use anyhow::{bail, ensure};
 
 use super::Executor;
-use super::failures::{binary_failure, process_failure};
+use super::failures::binary_failure;
 
 /// The error for a single-binary release on a host that installs release directories.
 pub const SINGLE_BINARY_RELEASE: &str = "the host sets `database.release_link`, but this release is a single binary; roll an archive of the release directory";
@@ -47,8 +47,7 @@ impl Executor {
     /// Whether the database's working directory is inside the installed release's directory.
     async fn cwd_is_in_release(&self) -> bool {
         let install = self.paths.install.clone();
-        let running = self.process.find_process().await;
-        let Ok(Some(identity)) = running.map_err(process_failure) else {
+        let Ok(Some(identity)) = self.process.find_process().await else {
             return false;
         };
         let is_inside = move || {
@@ -91,8 +90,8 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         let (install, digest) = (self.paths.install.clone(), *binary_digest);
         let binary_path = run_blocking(move || {
-            let binary_path = release_dirs::release_root(&digest, &install)?;
-            Ok(install.program_of(&binary_path))
+            let release = release_dirs::release_root(&digest, &install)?;
+            Ok(install.program_of(&release))
         });
         let checked = match binary_path.await {
             Ok(path) => verify_sha256(&path, binary_digest).await,

@@ -139,7 +139,7 @@ pub async fn fetch(
         return Ok(downloaded);
     }
     let origin = client.at(url)?;
-    // An uploaded file has no origin to fall back to.
+    // A file that an operator uploaded to a member has no origin to fall back to.
     if origin.upload_node().is_none() {
         return download_from(&origin, directory, expected, &share_of_limits(1)).await;
     }
@@ -319,11 +319,9 @@ impl ArtifactSource for MemberSource<'_> {
                 offset += received.bytes.len() as u64;
                 transfer.check_size(received.size)?;
                 let is_complete = received.size.is_some_and(|size| offset >= size);
-                // Stop if the receiver is gone (`push` returns `false`) or the whole file has
-                // arrived.
-                if !received.bytes.is_empty() && !transfer.push(received.bytes).await?
-                    || is_complete
-                {
+                let is_receiver_gone =
+                    !received.bytes.is_empty() && !transfer.push(received.bytes).await?;
+                if is_receiver_gone || is_complete {
                     return Ok(());
                 }
             }

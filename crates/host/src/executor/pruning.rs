@@ -25,7 +25,8 @@ const STAGED_KEPT: usize = 2;
 const BACKUPS_KEPT: usize = 4;
 
 impl Executor {
-    /// Records the binaries that the ledger references, to protect them from pruning.
+    /// Records the binaries that the ledger (the host's record of its progress) references, to
+    /// protect them from pruning.
     pub(super) fn record_needed(&self, ledger: &Ledger) {
         *self.needed_binaries.locked() = ledger.needed_binaries();
     }
@@ -47,13 +48,12 @@ impl Executor {
     /// stored once when it is staged and again as a backup after it has run, so the disk would
     /// otherwise fill up.
     pub(super) async fn prune(&self) {
-        let is_due = |last: &mut Option<Instant>| {
-            let due = last.is_none_or(|last| last.elapsed() >= PRUNE_INTERVAL);
-            *last = if due { Some(Instant::now()) } else { *last };
-            due
-        };
-        if !is_due(&mut self.last_pruned.locked()) {
-            return;
+        {
+            let mut last_pruned = self.last_pruned.locked();
+            if last_pruned.is_some_and(|at| at.elapsed() < PRUNE_INTERVAL) {
+                return;
+            }
+            *last_pruned = Some(Instant::now());
         }
         let Ok(mut prepared_guard) = self.prepared_binary.try_lock() else {
             return;

@@ -1,15 +1,21 @@
-//! Applies the restart guard to the starts that the daemon requests from an external process
-//! manager. The built-in supervisor applies it itself.
+//! Keeps the daemon from starting a database that crashed as the leader of its replication group.
+//!
+//! In a database without elections, it would lead again with whatever it last saved, and its
+//! followers would replace their newer data with that. The *restart guard* (`LeaderGuard`) holds
+//! such a start. The built-in supervisor applies the guard itself, and this file applies it to the
+//! starts that the daemon requests from an external process manager.
 
 use aegis_updates_host_database::Adapter;
 
 use super::Executor;
 
 impl Executor {
+    /// Whether the database's configuration enables the guard.
     pub(super) fn has_restart_guard(&self) -> bool {
         matches!(&*self.adapter, Adapter::Http(http) if http.has_restart_guard())
     }
 
+    /// Whether the executor must apply the guard, because the built-in supervisor does not.
     fn guards_starts(&self) -> bool {
         self.has_restart_guard() && !self.process.uses_configured_launch()
     }
@@ -18,7 +24,7 @@ impl Executor {
         matches!(self.process.find_process().await, Ok(Some(process)) if process.is_running())
     }
 
-    /// Explains why the database must stay down, if it exited as its group's leader.
+    /// If the guard holds the start, returns the reason and what the operator can do.
     pub(super) async fn crashed_leader_hold(&self) -> Option<String> {
         if !self.guards_starts() || self.is_known_to_run().await {
             return None;
@@ -30,7 +36,8 @@ impl Executor {
         ))
     }
 
-    /// Allows the start that follows a planned stop. A database that is already down stays guarded.
+    /// Lifts the guard before a planned stop, so that the start after it is allowed. A database
+    /// that is already down may have crashed, so it stays guarded.
     pub(super) async fn release_restart_guard(&self) {
         if self.guards_starts() && self.is_known_to_run().await {
             self.leader_guard.lock().await.release().await;

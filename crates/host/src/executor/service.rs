@@ -1,9 +1,17 @@
-//! Prepares the database's service for a planned restart: moves it off a shared binary, and lets
-//! systemd stop it safely.
+//! Changes the process manager's configuration of the database (its *service*) for a planned
+//! restart, and undoes the changes after the plan. The root helper makes each change. There are
+//! two:
+//!
+//! - A *move* (relocation) makes the service start the node's private copy of a binary that several
+//!   nodes share, so that replacing it affects no other node.
+//! - A *stop guard* lets systemd stop the database safely and keep it down.
 //!
 //! Staging only checks these changes, so that a preview or a refused plan leaves the service alone.
-//! They are made before the drain permit is requested, while the node still serves. The later
-//! actions repeat what is missing, because a `pm2 save` or a reboot in between can undo them.
+//! They are made before the drain, while the node still serves. The later actions repeat what is
+//! missing, because a `pm2 save` or a reboot in between can undo them.
+//!
+//! PM2 has two configurations: the running one, and the *saved list* from which it starts after a
+//! reboot.
 
 use std::sync::atomic::Ordering;
 
@@ -19,20 +27,17 @@ use super::shared_binary::Follower;
 use crate::helper::Job;
 
 impl Executor {
-    /// Fails if `prepare_service` would.
+    /// Asks the process manager which changes the service still needs.
+    pub(super) async fn service_needs(&self) -> Result<ServiceNeeds, Failure> {
+        self.process.service_needs().await.map_err(process_failure)
+    }
+
+    /// Checks that the changes of `prepare_service` are possible, without making them.
     pub(super) async fn check_service(&self) -> Result<(), Failure> {
-        let needs = self
-            .process
-            .service_needs()
-            .await
-            .map_err(process_failure)?;
+        let needs = self.service_needs().await?;
         let guard = self.needed_guard(&needs, false).await;
-        for change in needs
-            .relocation
-            .map(ServiceChange::Move)
-            .into_iter()
-            .chain(guard)
-        {
+        let relocation = needs.relocation.map(ServiceChange::Move);
+        for change in relocation.into_iter().chain(guard) {
             self.run_job::<()>(Job::CheckService(change))
                 .await
                 .map_err(refusal)?;
@@ -40,15 +45,12 @@ impl Executor {
         Ok(())
     }
 
-    /// `stays_down` is set if the plan needs the manager to keep the database stopped.
+    /// Moves the service and adds the stop guard, as far as they are needed. `stays_down` is set if
+    /// the plan needs the manager to keep the database stopped.
     pub(super) async fn prepare_service(&self, stays_down: bool) -> Result<(), Failure> {
         self.relocate().await?;
         let _lock = self.service_lock.lock().await;
-        let needs = self
-            .process
-            .service_needs()
-            .await
-            .map_err(process_failure)?;
+        let needs = self.service_needs().await?;
         if let Some(guard) = self.needed_guard(&needs, stays_down).await
             && let Err(why) = self.change_service(guard).await
         {
@@ -57,7 +59,12 @@ impl Executor {
         Ok(())
     }
 
-    /// Without data checks there is no start lock, so a signal and an automatic restart suffice.
+    /// Returns the stop guard if this restart needs it: if the database may have to stay down, or
+    /// if the manager itself stops it.
+    ///
+    /// The data checks may keep down any database whose records they can count, by making its
+    /// binary non-executable (the start lock). Without them, a signal and an automatic restart
+    /// suffice.
     async fn needed_guard(&self, needs: &ServiceNeeds, stays_down: bool) -> Option<ServiceChange> {
         let guard = needs
             .stop_guard
@@ -70,28 +77,26 @@ impl Executor {
         is_needed.then_some(guard)
     }
 
-    /// Points the manager's saved configuration at the private copy, unless it names that already.
+    /// Moves the service to the private copy, unless its saved configuration names that already.
     pub(super) async fn relocate(&self) -> Result<(), Failure> {
         if self.paths.install.shared().is_none() {
             return Ok(());
         }
         let _lock = self.service_lock.lock().await;
-        let needs = self
-            .process
-            .service_needs()
-            .await
-            .map_err(process_failure)?;
+        let needs = self.service_needs().await?;
         let Some(change) = self.unsaved_move(&needs).await else {
             return Ok(());
         };
         match self.change_service(change).await {
-            // This was only a repetition, which must not block a rollback.
+            // The running manager has moved already, and only its saved configuration is behind.
+            // That must not block a rollback.
             Err(why) if !needs.starts_shared => tracing::warn!(%why, "failed to save the move"),
             moved => moved.map_err(refusal)?,
         }
         Ok(())
     }
 
+    /// Returns the move, if one is needed and the manager's saved configuration lacks it.
     pub(super) async fn unsaved_move(&self, needs: &ServiceNeeds) -> Option<ServiceChange> {
         let (relocation, install) = (needs.relocation.clone()?, self.paths.install.clone());
         run_blocking(move || {
@@ -110,10 +115,11 @@ impl Executor {
         }
     }
 
-    /// Removes what a plan has added to the service, once the plan has ended.
+    /// Removes what a plan has added to the service, once the plan has ended. Until then, it notes for
+    /// the node's status whether only PM2's saved list has moved. Called every second.
     pub(super) async fn clean_up_service(&self) -> Result<(), DataError> {
-        let result = self.undo_plan_changes().await;
-        if result == Ok(true) {
+        let is_clean = self.undo_plan_changes().await;
+        if is_clean == Ok(true) {
             self.has_saved_list_edit.store(false, Ordering::Relaxed);
         } else if self.follower.is_some()
             && let Ok(needs) = self.process.service_needs().await
@@ -121,10 +127,10 @@ impl Executor {
             let has_edit = needs.starts_shared && self.unsaved_move(&needs).await.is_none();
             self.has_saved_list_edit.store(has_edit, Ordering::Relaxed);
         }
-        result.map(drop)
+        is_clean.map(drop)
     }
 
-    /// Returns false if a plan still needs some of them.
+    /// Undoes the changes that no plan needs any more, and returns whether that was all of them.
     async fn undo_plan_changes(&self) -> Result<bool, DataError> {
         let _lock = self.service_lock.lock().await;
         let is_idle = self.latest.borrow().is_idle() && self.link.active_plan().is_none();
@@ -134,6 +140,7 @@ impl Executor {
         if let Some(change) = self.process.pending_cleanup() {
             self.change_service(change).await?;
         }
+        // The saved list keeps its move while any node of the shared binary is in a plan.
         let follower = self.follower.as_ref();
         let is_between_plans = follower.is_none_or(Follower::is_between_plans);
         if is_between_plans && let Some(change) = self.process.outdated_saved_entry().await {
@@ -151,6 +158,8 @@ impl Executor {
         result
     }
 
+    /// Runs a job in the root helper, the process that may change files outside the daemon's
+    /// sandbox.
     pub(super) async fn run_job<T: DeserializeOwned>(&self, job: Job) -> Result<T, DataError> {
         match &self.protector {
             Some(protector) => protector.site.helper.run(job).await,
@@ -159,6 +168,8 @@ impl Executor {
     }
 }
 
+/// Converts a failed change into a permanent failure that blames this host (`is_own`), not the
+/// release.
 fn refusal(why: DataError) -> Failure {
     Failure {
         is_own: true,

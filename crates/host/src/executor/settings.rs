@@ -1,4 +1,9 @@
-//! Connects the executor's restarts and probes to `protection::settings`.
+//! Lets a restart apply an operator's edit of the database's settings (its arguments and
+//! environment), and lets a rollback undo it.
+//!
+//! `protection::settings` finds the edit and tracks how far it has come. These methods call it at
+//! each stop, start and health probe, with the update that is in progress (`Work`). They do nothing
+//! if the data checks (`protector`) are disabled.
 
 use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::progress::Step;
@@ -9,6 +14,8 @@ use super::Executor;
 use super::failures::process_failure;
 
 impl Executor {
+    /// Chooses whether the installed binary's next start gets the edited settings or the previous
+    /// ones. Runs before each stop and each start.
     pub(super) async fn select_settings(&self, moment: Moment) -> Result<(), Failure> {
         let Some(protector) = &self.protector else {
             return Ok(());
@@ -20,6 +27,11 @@ impl Executor {
         Box::pin(protector.settings.select(work.as_ref(), installed, moment)).await
     }
 
+    /// Records that the database is healthy with the settings that it was started with. Called
+    /// every second.
+    ///
+    /// Only a probe from after the restart counts, because an earlier one describes the old
+    /// process.
     pub(super) async fn settle_settings(&self) {
         let is_serving = {
             let latest = self.latest.borrow();
@@ -38,7 +50,11 @@ impl Executor {
         }
     }
 
-    /// Adds the changed settings to a probe, from the node's update until it is back in rotation.
+    /// Adds a description of the edit to a probe's `status`. The edit may be the cause of a
+    /// failure, so the release is then not quarantined (blocked from further plans).
+    ///
+    /// It is added during the node's update. If that fails after the binary was swapped, it stays
+    /// until the node is back in rotation.
     pub(super) fn with_settings(&self, status: ManagerStatus) -> ManagerStatus {
         let latest = self.latest.borrow();
         let is_out = latest.ledger.as_ref().is_some_and(|it| !it.ready);
@@ -55,6 +71,7 @@ impl Executor {
         }
     }
 
+    /// Removes the edited values, which may be secrets, from the database's output.
     pub(super) fn redact(&self, text: String) -> String {
         self.protector
             .as_ref()

@@ -25,22 +25,28 @@ use super::{Executor, handover};
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Most requests end within milliseconds, so the first polls are closer together.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A connection from a peer's host that still sends this long after the drain is taken for a replica,
-/// which sends acknowledgements continuously. By then, a balancer on that host has stopped sending.
+/// A connection from a peer's host that still sends this long after the drain is taken for a
+/// replica's, which sends acknowledgements continuously. A load balancer on that host would have
+/// stopped by then.
 const REPLICA_AFTER: Duration = Duration::from_secs(2);
-/// A balancer keeps idle connections open. If one is used after all, the fence lets its request finish.
+/// A load balancer keeps unused connections open, so one that is idle for this long is not awaited.
+/// If it is used after all, the restart still lets that request finish.
 const BALANCER_IDLE_MS: u32 = 200;
-/// Aegis's peers only display its drain mark, so a slow peer must neither fail nor prolong the drain.
+/// The timeout for telling Aegis that it is drained. Its peers only display that mark, so a slow
+/// peer must neither fail nor prolong the drain.
 const DRAIN_MARK_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Executor {
-    /// Starts the listener while the node still serves, and notes whether clients will wait.
+    /// Starts the listener, the process that shuts clients out during the restart, while the node
+    /// still serves. Notes whether it will make clients wait, and whether hooks drive a load
+    /// balancer. `needless_waits` uses both to shorten the drain.
     pub(super) async fn prepare_listener(&self) {
         let Some((protector, plan)) = self.protector.as_ref().zip(self.link.active_plan()) else {
             return;
         };
         let do_clients_wait = protector.fence.prepare_listener().await == Ok(true);
         let config = self.hook_runner.load_config().await;
+        // An unreadable configuration may have such hooks.
         let has_hooks =
             !config.is_ok_and(|(_, it)| it.after_drain.is_empty() && it.after_undrain.is_empty());
         self.clients_wait_in
@@ -73,14 +79,18 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// A hard fork transfers no leadership, because it stops every possible successor too.
+    /// Whether the plan stops every node before it starts any. Such a plan transfers no leadership,
+    /// because it stops every possible successor too.
     fn is_hard_fork(&self) -> bool {
         let intent = self.link.applied().and_then(|applied| applied.intent);
         intent.is_some_and(|intent| intent.hard_fork)
     }
 
-    /// Hands over if the database elects no leader. This runs outside the step's timeout, which
-    /// would skip the abort and report a failure that a rollback tolerates.
+    /// Moves the primary role to a replica, if the database elects no leader itself.
+    ///
+    /// Callers run this outside their own timeout. That timeout would skip the abort of a hanging
+    /// transfer, and would report a failure that a rollback ignores, so the primary would be
+    /// stopped anyway.
     async fn require_handover(&self, time_limit: Millis) -> Result<(), Failure> {
         let Some(http) = handover::required_by(&self.adapter).filter(|_| !self.is_hard_fork())
         else {
@@ -111,7 +121,8 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// A balancer closes its connections to a drained node, but a pool never does.
+    /// Waits for the running requests, and for the load balancers' connections to close. Other
+    /// connections are not awaited, because a client's pool never closes them.
     pub(super) async fn wait_for_requests_and_balancers(
         &self,
         time_limit: Millis,
@@ -135,7 +146,8 @@ impl Executor {
         requests.and(closed)
     }
 
-    /// Waits for the requests that are running now.
+    /// Waits for the requests that are running now. If they cannot be listed, it waits for all
+    /// connections instead.
     async fn wait_for_requests(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
         let (started, port) = (Instant::now(), self.paths.port);
         let Ok(Some(database)) = self.process.find_process().await else {
@@ -150,9 +162,10 @@ impl Executor {
                 let operation = format!("waiting for {} requests to finish", awaited.len());
                 return Err(timed_out(&operation, time_limit));
             }
-            sleep((started.elapsed() / 2).clamp(FIRST_POLL_INTERVAL, CONNECTION_POLL_INTERVAL))
-                .await;
+            sleep(poll_delay(started)).await;
             if let Ok(running) = list().await {
+                // If both sides have sent data since, the request has finished and this is a later
+                // one.
                 awaited.retain(|client, first| {
                     running
                         .get(client)
@@ -163,16 +176,17 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Waits until the database has no active client connections, or none from `only`. A stopped
-    /// database has none.
+    /// Waits until the database has no active client connections. A stopped database has none. With
+    /// `only_from`, it waits only for the busy connections of those load balancers.
     pub(super) async fn wait_drained(
         &self,
         time_limit: Millis,
-        only: Option<&BTreeSet<IpAddr>>,
+        only_from: Option<&BTreeSet<IpAddr>>,
     ) -> Result<EffectOutput, Failure> {
         let (started, port) = (Instant::now(), self.paths.port);
         let deadline = started + time_limit.as_duration();
-        // A probe can be a child process, and etcd serves its JSON API through a connection to itself.
+        // Ignore this daemon's probes, which may run in child processes, and the database's own
+        // connections. For example, etcd serves its JSON API through a connection to itself.
         let mut ignored = vec![std::process::id()];
         if let Ok(Some(database)) = self.process.find_process().await {
             ignored.push(database.pid);
@@ -183,24 +197,23 @@ impl Executor {
         if clients.is_empty() {
             return Ok(EffectOutput::Nothing);
         }
-        let (mut first, peers) = (
-            BTreeSet::from_iter(clients.clone()),
-            self.replicating_hosts().await,
-        );
+        let mut initial = BTreeSet::from_iter(clients.clone());
+        let peers = self.replicating_hosts().await;
         loop {
+            // A replica's connection never closes, so stop awaiting those that keep sending.
             if self.adapter.has_own_log()
                 && let Some(period) = started.elapsed().checked_sub(REPLICA_AFTER)
             {
                 let senders = run_blocking(move || recent_senders(port, period)).await;
-                first = &first - &senders.unwrap_or_default();
+                initial = &initial - &senders.unwrap_or_default();
             }
-            clients.retain(|it| only.is_none_or(|only| only.contains(&it.ip().to_canonical())));
-            if only.is_some()
-                && let Ok(idle) = run_blocking(move || idle_clients(port, BALANCER_IDLE_MS)).await
-            {
-                clients.retain(|it| !idle.contains(it));
+            if let Some(balancers) = only_from {
+                clients.retain(|it| balancers.contains(&it.ip().to_canonical()));
+                if let Ok(idle) = run_blocking(move || idle_clients(port, BALANCER_IDLE_MS)).await {
+                    clients.retain(|it| !idle.contains(it));
+                }
             }
-            let connection_count = count_awaited(&clients, &first, &peers);
+            let connection_count = count_awaited(&clients, &initial, &peers);
             if connection_count == 0 {
                 return Ok(EffectOutput::Nothing);
             }
@@ -208,8 +221,7 @@ impl Executor {
                 let operation = format!("waiting for {connection_count} connections to close");
                 return Err(timed_out(&operation, time_limit));
             }
-            sleep((started.elapsed() / 2).clamp(FIRST_POLL_INTERVAL, CONNECTION_POLL_INTERVAL))
-                .await;
+            sleep(poll_delay(started)).await;
             clients = active_clients(port, ignored.clone())
                 .await
                 .map_err(process_failure)?;
@@ -218,11 +230,8 @@ impl Executor {
 
     /// Returns the hosts whose databases may replicate through this one's client port.
     async fn replicating_hosts(&self) -> BTreeSet<IpAddr> {
-        let peers = self
-            .link
-            .peers()
-            .into_iter()
-            .filter(|_| self.adapter.as_aegis().is_ok() || self.adapter.has_own_log());
+        let replicates = self.adapter.as_aegis().is_ok() || self.adapter.has_own_log();
+        let peers = self.link.peers().into_iter().filter(|_| replicates);
         let resolved = join_all(peers.map(|peer| tokio::net::lookup_host(peer.address))).await;
         let mut hosts: BTreeSet<IpAddr> = resolved
             .into_iter()
@@ -283,18 +292,24 @@ impl Executor {
     }
 }
 
-/// Counts the connections that a drain waits for. An Aegis peer opens one for each SQL write, also to
-/// a drained node, so later connections from `peers` would never end. The `first` ones may belong to a
-/// balancer on such a host.
-fn count_awaited(
-    clients: &[SocketAddr],
-    first: &BTreeSet<SocketAddr>,
-    peers: &BTreeSet<IpAddr>,
-) -> usize {
-    let is_awaited = |it: &&SocketAddr| first.contains(it) || !peers.contains(&it.ip());
-    clients.iter().filter(is_awaited).count()
+/// Returns the pause before the next poll, which grows with the time that has been waited.
+fn poll_delay(started: Instant) -> Duration {
+    (started.elapsed() / 2).clamp(FIRST_POLL_INTERVAL, CONNECTION_POLL_INTERVAL)
 }
 
+/// Counts the connections that a drain waits for.
+///
+/// An Aegis peer opens a connection for each SQL write, also to a drained node, so a wait for all
+/// connections from `peers` would never end. Only their `initial` ones, which were open when the wait
+/// began, count. Those may belong to a load balancer on a peer's host.
+fn count_awaited(
+    clients: &[SocketAddr],
+    initial: &BTreeSet<SocketAddr>,
+    peers: &BTreeSet<IpAddr>,
+) -> usize {
+    let is_awaited = |it: &&SocketAddr| initial.contains(it) || !peers.contains(&it.ip());
+    clients.iter().filter(is_awaited).count()
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,13 @@
-//! Exports a model into a copy of its own, in the helper process. The export goes to a directory in
-//! the scratch copy, whether it comes from the live database or from a trial's.
+//! Converts Aegis's documents for a rollback, in the root helper.
+//!
+//! A new release may store a *model* (one kind of data) in files that the previous binary cannot
+//! read. A conversion reads that model through the database's API, and writes it as the plain JSON
+//! files of the older format. The result is saved as a *copy*, which the rollback restores in place
+//! of the model's directory.
+//!
+//! The export is first written to the *scratch* directory, the temporary space in the store of
+//! copies. `run` exports from the live database. A trial, which runs a binary on a copy of the
+//! data, calls `export` and `keep` itself.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -16,7 +24,8 @@ use aegis_updates_model::data::trial::Conversion;
 
 use super::file_jobs::Location;
 
-/// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.
+/// Exports from the live database, saves the result, and returns the exported counts. `is_wanted`
+/// tells whether the daemon is still waiting.
 pub(crate) async fn run(
     location: &Location,
     conversion: &Conversion,
@@ -39,7 +48,8 @@ pub(crate) async fn run(
     result
 }
 
-/// Writes the export below `scratch`. Its files are as readable as the model's directory in `data`.
+/// Writes the export into `scratch`, and returns its counts. The files get the read and write
+/// permissions of the model's directory in `data`.
 pub(crate) async fn export(
     conversion: &Conversion,
     adapter: &Adapter,
@@ -60,17 +70,18 @@ pub(crate) async fn export(
         created.map_err(DataError::from)
     };
     let reading = adapter.as_aegis()?.export_documents(create).await?;
-    // The export replaces the directory, so it must include the files that the database skips.
+    // A restore replaces the whole directory, so a file that belongs to no collection of the
+    // database is copied as it is. Otherwise it would be lost.
     let entries = data.list(model)?;
-    let listed = adapter.as_aegis()?.count_documents().await?;
+    let collections = adapter.as_aegis()?.count_documents().await?;
     for entry in entries {
         let name = entry.file_name().unwrap_or_default().to_string_lossy();
         let is_file = data.inspect(&entry)?.is_some_and(|it| it.is_file());
         let exported = scratch.inspect(&directory.join(&*name))?;
-        let is_listed = name
+        let is_collection = name
             .strip_suffix(".json")
-            .is_some_and(|it| listed.contains_key(it));
-        if is_file && exported.is_none() && !is_listed {
+            .is_some_and(|it| collections.contains_key(it));
+        if is_file && exported.is_none() && !is_collection {
             let source = data.open_file(&entry)?;
             copy_contents(&source, &create(&name)?).map_err(io_context("copy", &entry))?;
         }
@@ -78,13 +89,14 @@ pub(crate) async fn export(
     Ok(reading)
 }
 
-/// Makes the export a copy. Fails unless the rollback still has room to save the files that it
-/// replaces and to restore this copy, which is larger than the compressed files.
+/// Saves the export as a copy. Fails unless the rollback then still has room for two things: a copy
+/// of the files that it replaces, and the restored export, which is larger than the compressed
+/// files.
 pub(crate) fn keep(
     conversion: &Conversion,
     data: &DataDir,
     store: &CopyStore,
 ) -> Result<(), DataError> {
-    let saved = store.save_export(data, &conversion.copy, &conversion.model);
-    check_room(data, store, 1, saved?)
+    let export_bytes = store.save_export(data, &conversion.copy, &conversion.model)?;
+    check_room(data, store, 1, export_bytes)
 }

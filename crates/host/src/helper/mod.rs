@@ -1,6 +1,7 @@
-//! The root helper, `aegis-updates data-helper`: the part of the data checks that runs outside the
-//! daemon's sandbox. A `Job` is its only input, and it imports nothing from the daemon's side
-//! (`protection`, `executor`, `agent`).
+//! The root helper, `aegis-updates data-helper`: a process that does one job which the daemon's systemd
+//! sandbox forbids, such as creating namespaces, changing firewall rules or copying the database's
+//! files. A `Job` is its only input, and it imports nothing from the daemon's side (`protection`,
+//! `executor`, `agent`).
 //!
 //! The daemon writes a job file, and the helper writes the result next to it. The helper never
 //! chooses a job itself.
@@ -8,7 +9,7 @@
 //! | Job | Module | Effect on live data | Locks the copies |
 //! |---|---|---|---|
 //! | `Files` | `file_jobs`, `other_files` | A restore replaces and removes files. Other jobs read them | If `needs_lock` |
-//! | `Trial` | `trial`, `sandbox` | Reads it. The binaries see only a copy | Yes |
+//! | `Trial` | `trial`, `trial_steps`, `sandbox` | Reads it. The binaries see only a copy | Yes |
 //! | `Convert` | `conversion` | Reads it, and exports into a new copy | Yes |
 //! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
 //! | All others | | None. They inspect the host, or change a service or a binary | No |
@@ -32,6 +33,7 @@ pub(crate) mod other_files;
 pub(crate) mod sandbox;
 pub(crate) mod timing;
 pub(crate) mod trial;
+mod trial_steps;
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -46,7 +48,7 @@ use serde_json::Value;
 use self::file_jobs::{FileJob, Location};
 use aegis_updates_host_database::Adapter;
 use aegis_updates_host_managers::pm2::App;
-use aegis_updates_host_managers::systemd::Systemd;
+use aegis_updates_host_managers::systemd::{Sight, Systemd};
 use aegis_updates_host_managers::{ServiceChange, pm2};
 use aegis_updates_host_os::files::io_context;
 use aegis_updates_host_os::{
@@ -70,7 +72,7 @@ pub enum Job {
     Trial(Box<TrialJob>),
     /// Lists, copies, compares or restores files.
     Files(Location, FileJob),
-    /// Exports a model from the live database into a copy.
+    /// Exports one kind of data from the live database into a copy that an older binary can read.
     Convert {
         location: Location,
         conversion: Conversion,
@@ -88,9 +90,11 @@ pub enum Job {
     ReplaceShared(Replacement),
     /// Writes or discards the file for `ReplaceShared`.
     PrepareShared(Replacement),
-    /// Evaluates a PM2 ecosystem file, without and with these variables.
+    /// Evaluates a PM2 ecosystem file for an app, both without and with these environment
+    /// variables.
     EvaluateEcosystem(App, PathBuf, BTreeMap<String, String>),
-    /// Finds the next start of a unit whose environment file the daemon's sandbox hides.
+    /// Reads the arguments and environment of a systemd unit's next start, if the daemon's sandbox
+    /// hides its environment file. Holds the unit's name, and how the database was last started.
     ReadUnit(String, Box<Launch>),
     /// Checks that a new data directory is empty and writable.
     InspectNewDirectory(Location),
@@ -133,7 +137,7 @@ pub fn read(path: &Path) -> Result<Job> {
     Ok(document.context("the job was cancelled")?.content)
 }
 
-/// Runs `job`, and writes its `Result<_, Unknown>` next to the job file at `path`. A job's failure is
+/// Runs `job`, and writes its `Result<_, DataError>` next to the job file at `path`. A job's failure is
 /// part of that result, so an error here means that there is no result.
 ///
 /// A trial runs this program a second time inside its namespaces, with `isolated` set.
@@ -149,33 +153,30 @@ pub async fn execute(
     let result = match job {
         // These two write no result file. They report through stdout and `listener::Control`.
         Job::Trial(trial) if isolated => {
-            return trial::run_isolated(&trial, adapter, install).await;
+            return trial_steps::run_isolated(&trial, adapter, install).await;
         }
         Job::Listen(settings) => {
             // The listener outlives its daemon, so its job file does not cancel it.
             files::remove_durably(path)?;
             return listener::run(settings, directory).await;
         }
-        Job::CheckService(change) => encode_status(change.check(install, probe).await),
-        Job::ChangeService(change) => encode_status(change.apply(install, probe).await),
+        Job::CheckService(change) => encode_as_failed(change.check(install, probe).await),
+        Job::ChangeService(change) => encode_as_failed(change.apply(install, probe).await),
         Job::ReplaceShared(replacement) | Job::PrepareShared(replacement) => {
-            encode_status(replacement.apply())
+            encode_as_failed(replacement.apply())
         }
         Job::EvaluateEcosystem(app, file, stored) => {
             encode(Ok(pm2::evaluate_ecosystem_file(&app, &file, &stored).await))
         }
-        Job::ReadUnit(unit, running) => encode_status(
-            Systemd::new(&unit)
-                .next_start(
-                    install,
-                    &running,
-                    aegis_updates_host_managers::systemd::Sight::Full,
-                )
-                .await
-                .map(|it| it.launch.ok()),
-        ),
+        Job::ReadUnit(unit, running) => {
+            let systemd = Systemd::new(&unit);
+            let next = systemd.next_start(install, &running, Sight::Full).await;
+            encode_as_failed(next.map(|it| it.launch.ok()))
+        }
         Job::InspectNewDirectory(location) => encode(Ok(new_directory::inspect(&location))),
-        Job::ResetSockets(inodes) => encode_status(aegis_updates_host_os::tcp::reset_all(&inodes)),
+        Job::ResetSockets(inodes) => {
+            encode_as_failed(aegis_updates_host_os::tcp::reset_all(&inodes))
+        }
         Job::ProbeSandbox => encode(sandbox::probe().await),
         Job::ProbeListener => encode(listener::probe().await),
         Job::Trial(trial) => {
@@ -215,8 +216,8 @@ fn encode(result: Result<impl Serialize, DataError>) -> Value {
     serde_json::to_value(result).unwrap_or_default()
 }
 
-/// Encodes the result of a job that only succeeds or fails.
-fn encode_status(result: Result<impl Serialize, impl std::fmt::Display>) -> Value {
+/// Encodes the result of a job with another error type, whose message becomes `DataError::failed`.
+fn encode_as_failed(result: Result<impl Serialize, impl std::fmt::Display>) -> Value {
     encode(result.map_err(|error| DataError::failed(format!("{error:#}"))))
 }
 

@@ -1,4 +1,6 @@
-//! Inspects the data directory that an edit gives to a database that had none.
+//! Checks a new data directory before a restart applies it. That happens when an operator edits the
+//! settings of a database that ran only in memory, to give it a directory. The check runs in the
+//! root helper, because the daemon's sandbox may hide the path.
 
 use std::fs;
 
@@ -9,23 +11,28 @@ use serde::{Deserialize, Serialize};
 
 use super::file_jobs::Location;
 
+/// Whether the database can safely start with the directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum NewDirectory {
+    /// It is empty or does not exist yet, and the database's user can write there.
     Usable,
-    /// It may hold another database's files.
+    /// It has entries or cannot be listed, so it may hold another database's files.
     NotEmpty,
-    /// Aegis would ignore its failed saves.
+    /// The database's user cannot write there. Aegis would start anyway, and ignore its failed
+    /// saves.
     NotWritable,
 }
 
-/// Blocking.
+/// Inspects `path` for the database that runs as `owner`. Blocking.
 pub(super) fn inspect(Location { path, owner, .. }: &Location) -> NewDirectory {
+    // A new file system contains only `lost+found`.
     let is_empty = |mut entries: fs::ReadDir| {
         entries.all(|it| it.is_ok_and(|it| it.file_name() == "lost+found"))
     };
     if path.exists() && !fs::read_dir(path).is_ok_and(is_empty) {
         return NewDirectory::NotEmpty;
     }
+    // The database creates a missing directory, so the nearest existing ancestor must be writable.
     let nearest = path.ancestors().find(|it| it.exists()).unwrap_or(path);
     let other_user = owner
         .as_ref()

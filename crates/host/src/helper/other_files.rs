@@ -1,5 +1,10 @@
-//! Lists and measures the files in Aegis's data directory that no model explains, and observes which
-//! of them a trial's binary opens. The `node` crate's data decision judges them. All functions block.
+//! Lists the *other files* in Aegis's data directory: those that belong to no data model (a kind of
+//! data, such as `sql`) whose records the daemon can count.
+//!
+//! A new release may keep data in such a file, which the previous binary would ignore after a
+//! rollback without any count noticing. This module describes each file's content, and observes
+//! which files a binary opens during a trial, a run on a copy of the data. The `node` crate's data
+//! decision judges the result. All functions block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,30 +20,38 @@ use aegis_updates_model::data::other_files::{Content, OtherFile, OtherFiles};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 
-/// These hold no records, apart from the vault, whose secrets are counted and carried.
+/// Top-level entries that are never listed. The vault's secrets have checks of their own, and the
+/// others hold no records.
 const IGNORED_ENTRIES: [&str; 4] = ["vault", "audit_logs", "staging", "tmp"];
 const TEMPORARY_SUFFIXES: [&str; 6] = [".tmp", ".temp", ".swp", ".lock", ".pid", "~"];
-/// Every version reads these, and creates them when they are first needed.
+/// Every version reads these, and creates them when they are first needed. Their appearance
+/// therefore says nothing about a release.
 const COMMON_FILES: [&str; 2] = ["settings.json", "breach_incidents.json"];
-/// No count covers these points, although they are in a model's directory.
+/// Old time-series points. They are in a model's directory, but no count covers them, so they are
+/// listed too.
 const COLD_TIER: &str = "timeseries/cold";
-/// A larger file is not read, because the node may be out of rotation.
+/// A larger file is described without reading it, because the node may be out of rotation
+/// meanwhile.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
-/// Selects the paths that no model explains.
+/// Decides which paths of the data directory are other files.
 pub(crate) struct Scope {
+    /// The files and directories that belong to a model.
     claimed: Vec<String>,
 }
 
 impl Scope {
-    /// Returns `None` for a database other than Aegis. Its inventory need not name any files, and its
-    /// storage engine may compact them freely.
+    /// Returns `None` for a database other than Aegis. Its configuration need not say which files
+    /// hold its data, and its storage engine may compact them freely.
     pub(crate) fn of(adapter: &Adapter) -> Option<Self> {
         let claimed = adapter.model_files().into_values().flatten().collect();
         adapter.surveys_files().then_some(Self { claimed })
     }
 
+    /// Whether `path`, which is relative to the data directory, is an other file or a directory of
+    /// them.
     pub(crate) fn contains(&self, path: &Path) -> bool {
+        // A claim on a parent directory does not extend to the cold tier.
         let is_claimed = |claim: &String| {
             path.starts_with(claim)
                 && (claim.starts_with(COLD_TIER) || !path.starts_with(COLD_TIER))
@@ -49,8 +62,9 @@ impl Scope {
             || TEMPORARY_SUFFIXES.iter().any(|it| name.ends_with(it)))
     }
 
-    /// Whether the names in a directory show that it has no such file, which spares the daemon a
-    /// helper job. A directory that looks empty may be hidden by the daemon's sandbox.
+    /// Whether the top-level names in `directory` prove that it has no other file. The daemon then
+    /// need not start the root helper to list them. An empty listing proves nothing, because the
+    /// daemon's sandbox may hide the directory.
     pub(crate) fn is_absent_from(&self, directory: &Path) -> bool {
         let entries = data_entries(directory, Path::new("")).unwrap_or_default();
         !entries.is_empty()
@@ -58,14 +72,18 @@ impl Scope {
             && matches!(directory.join(COLD_TIER).try_exists(), Ok(false))
     }
 
-    /// Lists the files of a data directory. In a copy, `follows_links` must be false: it is read as
-    /// root, and its links lead to what the database's user could not read.
+    /// Lists and describes the other files of a data directory. In a stored copy, `follows_links`
+    /// must be false: it is read as root, and a link could lead to a file that the database's user
+    /// may not read.
     pub(crate) fn list(&self, data: &DataDir, follows_links: bool) -> Result<OtherFiles, Error> {
-        let (mut files, mut pending) =
-            (OtherFiles::new(), Vec::from_iter(data.list(Path::new(""))?));
+        let mut files = OtherFiles::new();
+        let mut pending = Vec::from_iter(data.list(Path::new(""))?);
         while let Some(path) = pending.pop() {
-            let is_wanted = self.contains(&path) || Path::new(COLD_TIER).starts_with(&path);
-            if !is_wanted || !follows_links && data.run("read", &path, |it| Ok(it.is_symlink()))? {
+            let leads_to_cold_tier = Path::new(COLD_TIER).starts_with(&path);
+            if !self.contains(&path) && !leads_to_cold_tier {
+                continue;
+            }
+            if !follows_links && data.run("read", &path, |it| Ok(it.is_symlink()))? {
                 continue;
             }
             let mut visit = || -> Result<(), Error> {
@@ -100,12 +118,14 @@ fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<Othe
     })
 }
 
+/// Describes a file's content. A large file is identified only by its first byte, its size and its
+/// time of modification, which copies keep.
 fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
-    let (is_large, mut bytes) = (metadata.len() > READ_BYTES_MAX, Vec::new());
+    let is_large = metadata.len() > READ_BYTES_MAX;
+    let mut bytes = Vec::new();
     file.take(if is_large { 1 } else { READ_BYTES_MAX })
         .read_to_end(&mut bytes)?;
     Ok(match bytes[..] {
-        // Copies keep the time of modification.
         [first] if is_large => {
             let modified_ns = metadata
                 .mtime()
@@ -116,15 +136,16 @@ fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
         _ => Content::of(&bytes),
     })
 }
-
 /// Observes which files are opened or replaced.
 pub(super) struct Watch {
     inotify: OwnedFd,
+    /// The inotify watch of each file, by its path.
     descriptors: BTreeMap<String, i32>,
 }
 
 impl Watch {
-    /// Returns `None` if the kernel refuses, for example at its limit of watches.
+    /// Starts to watch `files`. Returns `None` if the kernel refuses, for example at its limit of
+    /// watches.
     pub(crate) fn start(data: &DataDir, files: &OtherFiles) -> Option<Self> {
         let inotify = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok()?;
         let flags = WatchFlags::OPEN
@@ -168,7 +189,7 @@ pub(super) fn list_after_stop(
     data: &DataDir,
     watch: Option<Watch>,
 ) -> Result<OtherFiles, Error> {
-    // Read first, because the listing opens every file.
+    // Collect the events first, because the listing itself opens every file.
     let untouched = watch.and_then(Watch::untouched);
     let mut files = scope.list(data, true)?;
     for (name, file) in &mut files {

@@ -1,8 +1,10 @@
-//! The private namespaces in which a trial runs.
+//! The private Linux namespaces for a *trial*, in which database binaries run on a scratch copy of
+//! the data while the live database is left alone.
 //!
 //! The scratch copy is mounted over the real data directory, and the network has only a loopback
 //! device. A binary therefore runs with its real arguments, and cannot reach peers, clients or live
-//! data. The private PID namespace makes the kernel kill it if the helper dies.
+//! data. The private PID namespace makes the kernel kill it if the root helper, which runs the
+//! trial, dies.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -26,12 +28,14 @@ pub(crate) const PRIVATE_TMPFS: &str = "/dev/shm";
 /// The data directory of a trial that needs no data. It exists only in the sandbox.
 pub(crate) const EMPTY_DATA_DIR: &str = "/dev/shm/aegis-updates-empty";
 
-/// The restrictions that a process manager has put on the database, and that a trial repeats.
+/// The restrictions that a process manager has put on the database. A trial repeats them, so that a
+/// binary that would fail under them also fails the trial.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Confinement {
-    /// The database's mount points. Both are empty if none is read-only.
+    /// The database's read-only mount points.
     read_only: BTreeSet<PathBuf>,
+    /// Its other mount points. Empty if none is read-only, because there is nothing to repeat then.
     writable: BTreeSet<PathBuf>,
     no_new_privileges: bool,
     /// The source of each of the unit's credentials, by the path at which the database reads it.
@@ -68,14 +72,16 @@ impl Confinement {
         confinement
     }
 
-    /// Loads the credentials as the unit's next start would. Those of the live database are gone
-    /// while it is stopped, and outdated after a renewal.
+    /// Provides the systemd unit's credentials (`LoadCredential=`) at their usual paths, as its
+    /// next start would. They are read from their sources, because those of the live database are
+    /// gone while it is stopped, and outdated after a renewal.
     async fn load_credentials(&self, owner: Option<&Owner>) -> Result<(), DataError> {
         const BYTES_MAX: u64 = 1 << 20;
         let Some(directory) = self.credentials.keys().next().map(|it| files::parent(it)) else {
             return Ok(());
         };
-        // The unit may also have encrypted credentials, which only systemd can load.
+        // Only systemd can load encrypted credentials, so those come from the live database's
+        // directory.
         let live = fs::read_dir(directory).into_iter().flatten().flatten();
         let mut sources = BTreeMap::from_iter(live.map(|it| (it.path(), it.path())));
         sources.extend(self.credentials.clone());
@@ -97,6 +103,7 @@ impl Confinement {
     /// Makes the same directories read-only. A mount point that exists only for the database, such
     /// as that of its credentials, is skipped.
     async fn restrict_mounts(&self) {
+        // Bind each directory onto itself, so that it becomes a mount point with flags of its own.
         let all = self.read_only.union(&self.writable);
         for path in all.filter(|path| path.parent().is_some() && path.is_dir()) {
             let _ = run_tool(tool_command("mount").arg("--rbind").args([path, path])).await;
@@ -117,6 +124,7 @@ pub async fn probe() -> Result<(), DataError> {
 pub(crate) fn unshare() -> Command {
     let mut command = tool_command("unshare");
     if !geteuid().is_root() {
+        // Without root, only a user namespace grants the right to create the others.
         command.arg("--map-root-user");
     }
     command.args(["--mount", "--net", "--ipc", "--pid"]);
@@ -146,6 +154,7 @@ pub(crate) async fn isolate(
     if !is_empty {
         let mounted = mount_scratch(data_dir, owner).await?;
         if !confinement.read_only.is_empty() {
+            // The copy is stored in a directory that may have just been made read-only.
             run_mount(&["-o", "remount,bind,rw"], &mounted).await?;
         }
     }
@@ -168,14 +177,16 @@ async fn run_mount(options: &[&str], target: &Path) -> Result<(), DataError> {
 async fn mount_scratch(data_dir: &Path, owner: Option<&Owner>) -> Result<PathBuf, DataError> {
     let resolved = fs::canonicalize(data_dir).map_err(io_context("resolve", data_dir))?;
     let store = CopyStore::open(&resolved)?;
-    // systemd keeps the directory of a `DynamicUser=` service below one that only root may enter,
-    // and replaces that one for the service. Do the same.
+    // systemd keeps the directory of a `DynamicUser=` service below a parent that only root may
+    // enter, and covers that parent with a tmpfs for the service. Do the same, or the binary could
+    // not reach its data.
     let is_closed = |path: &&Path| as_user(owner, || fs::metadata(path.join("."))).is_err();
     if let Some(closed) = resolved.ancestors().skip(1).filter(is_closed).last() {
         run_mount(&["-t", "tmpfs", "-o", "mode=755", "tmpfs"], closed).await?;
         files::create_public_dirs(&resolved).map_err(io_context("create", &resolved))?;
     }
-    // The relative path cannot be redirected by renaming the store.
+    // The source is a path relative to the open store of copies, so renaming the store cannot
+    // redirect the mount.
     let mut mount = tool_command("mount");
     mount.current_dir(store.root()?);
     mount.args(["--no-canonicalize", "--bind", SCRATCH]);

@@ -1,5 +1,9 @@
-//! Times the parts of a restart that a trial does not otherwise perform: the copy at full speed, and
-//! the import of the secrets.
+//! Measures two parts of a restart, so that a plan can predict how long the node will be down.
+//!
+//! A *trial* runs the binaries on a copy of the data while the node still serves, which times their
+//! start and stop. A real restart also copies the data directory at full speed, and exports and
+//! imports the vault's secrets, which Aegis would otherwise lose. This module estimates both from
+//! samples.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -13,9 +17,12 @@ use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+/// How much is written to measure the disk's speed.
 const COPY_SAMPLE_BYTES: u64 = 32 << 20;
+/// A sample of secret writes ends once it has taken this long and has `IMPORT_SAMPLE_MIN` writes.
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);
-/// With fewer writes, a stall that spans a few could become the median of half the sample.
+/// The estimate uses the median of each half of the sample. With fewer writes, a brief stall of the
+/// host could decide that median.
 const IMPORT_SAMPLE_MIN: usize = 16;
 /// Aegis refuses a request of over 10 MB.
 const PLACEHOLDER_BYTES_MAX: usize = 9_000_000;
@@ -23,13 +30,15 @@ const PLACEHOLDER_BYTES_MAX: usize = 9_000_000;
 /// Asks a trial to time the restart of one of its binaries.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Timing {
-    /// The index of that binary's step.
+    /// The index of that binary among the trial's steps.
     pub step: usize,
+    /// The size of the live vault, if the restart will export and import its secrets.
     pub vault: Option<VaultSize>,
 }
 
-/// Returns the time for a restart's copy of `bytes` into `directory`. The trial's own copy took
-/// `paced`, which is only an upper limit, because it yields to the live database. Blocking.
+/// Estimates how long a restart takes to copy `bytes` into `directory`. The trial's own copy took
+/// `paced`, which is only an upper limit, because it was throttled to spare the live database.
+/// Blocking.
 pub(super) fn time_copy(directory: &Path, bytes: u64, paced: Duration) -> Duration {
     if bytes < COPY_SAMPLE_BYTES {
         return paced;
@@ -40,6 +49,7 @@ pub(super) fn time_copy(directory: &Path, bytes: u64, paced: Duration) -> Durati
     }
 }
 
+/// Returns how long it takes to write and sync `COPY_SAMPLE_BYTES` in `directory`.
 fn time_write(directory: &Path) -> io::Result<Duration> {
     // The file has no name, so a killed trial leaves nothing behind.
     let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
@@ -56,12 +66,13 @@ fn time_write(directory: &Path) -> io::Result<Duration> {
     Ok(began.elapsed())
 }
 
-/// Returns the time to export and import a vault of this size. It writes placeholder secrets, so
-/// `aegis` must be a trial's process that has already been counted.
+/// Estimates the time to export and import a vault of this size. It writes placeholder secrets, so
+/// `aegis` must be a trial's process whose records have already been counted.
 pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
     let mut import = Duration::ZERO;
     // A binary that has kept the secrets needs no import.
     if aegis.has_secrets().await != Ok(true) {
+        // Small and large values are sampled separately, because their times differ widely.
         for (group, sizes) in vault.import_groups().iter().enumerate() {
             import += time_writes(aegis, group, sizes).await;
         }
@@ -69,13 +80,15 @@ pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
     let names = aegis.list_secrets().await.unwrap_or_default();
     let began = Instant::now();
     let _ = aegis.read_each(&names).await;
+    // The trial's vault may hold only the sample, so scale the time to the live vault.
     let scale = vault.secrets as f64 / names.len().max(1) as f64;
     // Each secret is read before the stop, and again after the start.
     let reads = began.elapsed().mul_f64(2.0 * scale);
     reads + import
 }
 
-/// Writes the first values of one group, and returns the time for all of them.
+/// Writes placeholders for the first of `sizes`, and extrapolates the time to all of them. `group`
+/// keeps the names unique.
 ///
 /// A write that times out counts with its time. A refused write only ends the sample, because the
 /// restart itself judges a binary that refuses the import.

@@ -1,8 +1,13 @@
-//! The host's side of a binary that several nodes share. The `node` crate's `shared_binary` decides what the
-//! file holds, and the executor's acts on that.
+//! Finds the nodes and processes on this host that use the same binary file (the *shared file*),
+//! and lets their daemons exchange reports about it.
 //!
-//! The daemons of one file can belong to different clusters or lack a quorum, so they do not use the
-//! Raft log. Each writes a report beside its control socket every second. All functions here block.
+//! The shared file must hold the highest version that any of its nodes runs. The `node` crate's
+//! `shared_binary` decides that from the reports, and `executor::shared_binary` acts on it.
+//! `replace` writes the file, and `problem` explains to an operator why it could not be written.
+//!
+//! The daemons of one file can belong to different clusters or lack a quorum, so they do not use
+//! the Raft log. Each writes its report (`Sharer`) to a file every second. All functions here
+//! block.
 
 pub(crate) mod problem;
 pub(crate) mod replace;
@@ -26,24 +31,30 @@ const REPORT_AGE_MAX_MS: u64 = 15_000;
 /// Lists the nodes whose configuration names this node's shared file, including itself.
 pub type Neighbors = Arc<dyn Fn() -> Vec<Neighbor> + Send + Sync>;
 
+/// A node on this host whose configuration names the shared file.
 #[derive(Debug, Clone)]
 pub struct Neighbor {
     pub name: NodeName,
     /// `false` for a node that has left its cluster, or has never joined one.
     pub is_member: bool,
+    /// The database's port.
     pub port: Option<u16>,
+    /// The node's private copy of the binary.
     pub install_path: PathBuf,
     pub report_path: PathBuf,
 }
 
+/// The content of a report file.
 #[derive(Serialize, Deserialize)]
 struct Report {
     daemon: Option<ProcessIdentity>,
+    /// When the report was written, in milliseconds since the boot.
     boot_ms: u64,
     sharer: Sharer,
 }
 
 impl Neighbor {
+    /// Writes this node's report. Only its own daemon may call this.
     pub(crate) fn publish(&self, sharer: Sharer) -> Result<(), files::Error> {
         let report = Report {
             daemon: ProcessIdentity::from_pid(std::process::id()),
@@ -53,7 +64,8 @@ impl Neighbor {
         write_job_file(&self.report_path, report)
     }
 
-    /// Returns `None` unless the daemon is running and has reported recently.
+    /// Reads this node's report. Returns `None` unless its daemon is running and has reported
+    /// recently.
     pub(crate) fn report(&self) -> Option<Sharer> {
         let report = json_file::read::<JobDocument<Report>>(&self.report_path);
         let report = report.ok()??.content;
@@ -62,10 +74,12 @@ impl Neighbor {
     }
 }
 
-/// A database that was started from the shared path, or that will be after it left its cluster.
+/// A running database that depends on the shared file. It was started from that file, or from the
+/// private copy of a node that has left its cluster and will start from the shared file next.
 pub(crate) struct Server<'a> {
     pub pid: u32,
     port: u16,
+    /// The cluster member that this database belongs to, if any.
     pub node: Option<&'a NodeName>,
 }
 
@@ -75,8 +89,10 @@ pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Serve
     let paths = departed.iter().map(|it| it.install_path.as_path());
     let paths: Vec<_> = paths.chain([shared]).map(resolve_install_path).collect();
     let describe = |pid| {
+        // Nothing listens on port 0, so this returns one of the process's ports.
         let port = proc::listens_elsewhere(pid, 0)?;
-        let listens_on = |own| proc::listens_elsewhere(pid, own).is_none();
+        // A process can have several ports, and the node's may be another.
+        let listens_on = |node_port| proc::listens_elsewhere(pid, node_port).is_none();
         let node = members.iter().find(|it| it.port == Some(port));
         let node = node.or_else(|| members.iter().find(|it| it.port.is_some_and(listens_on)));
         let node = node.map(|it| &it.name);
@@ -87,8 +103,12 @@ pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Serve
     pids.filter_map(describe).collect()
 }
 
-/// Names the databases that a restart would upgrade without protection once a roll has replaced the
-/// file. A node under systemd is not among them, because its move takes effect at once.
+/// Returns a warning for a plan's preview. It names the databases that would get the new release
+/// without data checks if they restarted after a roll has replaced the shared file.
+///
+/// A node under systemd is not among them. The plan points its unit at the private copy, which
+/// takes effect at once, whereas PM2 keeps starting the shared file until the plan restarts the
+/// node.
 pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<HostCaution> {
     let name = |Server { pid, port, node }| match node {
         None => Some(format!("process {pid} on port {port}")),

@@ -1,4 +1,9 @@
-//! What `status` reports about a shared file: the file, the danger and the remedy.
+//! The problems that `status` reports about a binary file that several nodes of one host share.
+//! Each message names the file, the danger and the remedy.
+//!
+//! Plans update only a node's *private copy* of the binary. The operator's unit or PM2 ecosystem
+//! file still names the shared file, so the daemons keep that file on the highest version that its
+//! nodes run. A problem means that a start from it could run the wrong version on a node's data.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -14,17 +19,20 @@ use aegis_updates_node::shared_binary::Obstacle;
 pub(crate) enum Problem {
     /// The node was started from the shared file, which was older than its private copy.
     OlderStart,
-    /// An upgrade by hand has reached other nodes, but this one has moved.
+    /// An operator has upgraded the shared file by hand, but this node starts its private copy.
     Overridden,
-    /// This node has returned to `version`, of which `source` is a copy, but `nodes` have not.
+    /// This node has been rolled back to `version`, but the file stays on the newer release because
+    /// `nodes` still run that. `source` is a copy of `version`.
     HeldBack {
         nodes: Vec<String>,
         version: String,
         source: PathBuf,
     },
-    /// This node has been rolled back, but the file cannot follow without that node's daemon.
+    /// This node has been rolled back, but the file cannot be changed back while the named node's
+    /// daemon does not respond.
     AwaitsDaemon(NodeName),
-    /// The file should hold `version`, of which `source` is a copy.
+    /// The file should hold `version`, but `cause` prevents its replacement. `source` is a copy of
+    /// `version`.
     Differs {
         version: String,
         source: PathBuf,
@@ -32,16 +40,20 @@ pub(crate) enum Problem {
     },
 }
 
+/// Why the shared file has not been replaced.
 #[derive(Debug, Clone, thiserror::Error)]
 pub(crate) enum Cause {
+    /// The daemons have decided against a replacement.
     #[error(transparent)]
     Obstacle(Obstacle),
     #[error("this node's private copy is outdated until its database runs")]
     StaleCopy,
     #[error("this host has no verified copy of that release")]
     NoRelease,
+    /// This node's process manager could not be pointed at the private copy, which must come first.
     #[error(transparent)]
     NotMoved(DataError),
+    /// Writing the file failed.
     #[error(transparent)]
     NotReplaced(DataError),
 }
@@ -54,81 +66,96 @@ impl Problem {
         }
     }
 
-    pub(crate) fn describe(&self, shared: &Path) -> String {
-        let quote = |path: &Path| shell_quote(&path.to_string_lossy());
-        let attributes = shared.metadata().map_or_else(
-            |_| String::new(),
-            |it| {
-                format!(
-                    " -o {} -g {} -m {:o}",
-                    it.uid(),
-                    it.gid(),
-                    it.mode() & 0o777
-                )
-            },
-        );
-        let shared = quote(shared);
-        let roll = format!("`aegis-updates roll VERSION --file {shared}`");
-        let (version, source, cause) = match self {
-            Self::Differs {
-                version,
-                source,
-                cause,
-            } => (version, source, cause),
+    /// Returns the message for the shared file at `path`.
+    pub(crate) fn describe(&self, path: &Path) -> String {
+        let shared = quote(path);
+        match self {
+            Self::OlderStart => format!(
+                "the database was started from the shared binary {shared}, which may be older than its data. The next \
+                 plan that restarts the node moves it back to its private copy"
+            ),
+            Self::Overridden => format!(
+                "the shared binary {shared} was replaced, but this node starts its private copy. To install that \
+                 binary here too, run {}",
+                roll_command(path)
+            ),
             Self::HeldBack {
                 nodes,
                 version,
                 source,
-            } => {
-                return format!(
-                    "the shared binary {shared} stays on the newer release for {}, so a start from the ecosystem file would \
-                     undo this node's rollback. To change it back, run `aegis-updates roll {} --file {} --allow-downgrade --nodes {}`",
-                    format_names(nodes),
-                    shell_quote(version),
-                    quote(source),
-                    nodes.join(",")
-                );
-            }
-            Self::AwaitsDaemon(node) => {
-                return format!(
-                    "the shared binary {shared} stays on the newer release, because {}. A start from the ecosystem file \
-                     would undo this node's rollback. Start or upgrade that daemon",
-                    Obstacle::Unresponsive(node.clone())
-                );
-            }
-            Self::OlderStart => {
-                return format!(
-                    "the database was started from the shared binary {shared}, which may be older than its data. The next \
-                 plan that restarts the node moves it back to its private copy"
-                );
-            }
-            Self::Overridden => {
-                return format!(
-                    "the shared binary {shared} was replaced, but this node starts its private copy. To install that \
-                 binary here too, run {roll}"
-                );
-            }
-        };
-        let copy = format!("`install -T{attributes} {} {shared}`", quote(source));
-        let remedy = match cause {
-            Cause::Obstacle(Obstacle::OperatorsBinary) => format!(
-                "Nodes that have moved to their private copies ignore it. To install it, run {roll}. To discard it, run {copy}"
+            } => format!(
+                "the shared binary {shared} stays on the newer release for {}, so a start from the ecosystem file would \
+                 undo this node's rollback. To change it back, run `aegis-updates roll {} --file {} --allow-downgrade --nodes {}`",
+                format_names(nodes),
+                shell_quote(version),
+                quote(source),
+                nodes.join(",")
             ),
-            Cause::Obstacle(Obstacle::Unresponsive(_)) => "Start or upgrade that daemon".to_owned(),
-            Cause::Obstacle(Obstacle::Quarantined) => {
+            Self::AwaitsDaemon(node) => format!(
+                "the shared binary {shared} stays on the newer release, because {}. A start from the ecosystem file \
+                 would undo this node's rollback. Start or upgrade that daemon",
+                Obstacle::Unresponsive(node.clone())
+            ),
+            Self::Differs {
+                version,
+                source,
+                cause,
+            } => format!(
+                "the shared binary {shared} is not {version}, the highest version that its nodes run: {cause}. A start from \
+                 that file has no data checks, and can lose data. {}",
+                cause.remedy(path, source)
+            ),
+        }
+    }
+}
+
+impl Cause {
+    /// Returns what an operator can do. `source` is a copy of the binary that belongs in `shared`.
+    fn remedy(&self, shared: &Path, source: &Path) -> String {
+        let copy = copy_command(source, shared);
+        match self {
+            Self::Obstacle(Obstacle::OperatorsBinary) => format!(
+                "Nodes that have moved to their private copies ignore it. To install it, run {}. To discard it, run {copy}",
+                roll_command(shared)
+            ),
+            Self::Obstacle(Obstacle::Unresponsive(_)) => "Start or upgrade that daemon".to_owned(),
+            Self::Obstacle(Obstacle::Quarantined) => {
                 "Run `aegis-updates rollback`, or roll a corrected release".to_owned()
             }
-            Cause::Obstacle(Obstacle::RunByOther) => {
+            Self::Obstacle(Obstacle::RunByOther) => {
                 format!("Once that database no longer needs the file, run {copy}")
             }
-            Cause::StaleCopy | Cause::NotMoved(_) => {
+            Self::StaleCopy | Self::NotMoved(_) => {
                 "It is replaced once you have corrected that".to_owned()
             }
             _ => format!("Correct that, or run {copy}"),
-        };
-        format!(
-            "the shared binary {shared} is not {version}, the highest version that its nodes run: {cause}. A start from \
-             that file has no data checks, and can lose data. {remedy}"
-        )
+        }
     }
+}
+
+/// Returns the command that updates the nodes to the binary in the shared file.
+fn roll_command(shared: &Path) -> String {
+    format!("`aegis-updates roll VERSION --file {}`", quote(shared))
+}
+
+/// Returns the command that overwrites the shared file with `source`, and keeps its owner and mode.
+fn copy_command(source: &Path, shared: &Path) -> String {
+    let attributes = match shared.metadata() {
+        Ok(it) => format!(
+            " -o {} -g {} -m {:o}",
+            it.uid(),
+            it.gid(),
+            it.mode() & 0o777
+        ),
+        Err(_) => String::new(),
+    };
+    format!(
+        "`install -T{attributes} {} {}`",
+        quote(source),
+        quote(shared)
+    )
+}
+
+fn quote(path: &Path) -> String {
+    shell_quote(&path.to_string_lossy())
 }

@@ -1,4 +1,13 @@
-//! Replaces the shared file, in the root helper.
+//! Replaces a binary file that several nodes of this host share. It runs in the root helper,
+//! because the daemon's sandbox may not write there.
+//!
+//! The new binary is written to a temporary file beside the old one, verified, and renamed over it.
+//! An update does the slow writing while the node still serves (`Part::Prepare`), and only the
+//! rename just before the start (`Part::Commit`).
+//!
+//! The file belongs to the operator. It is left alone if a package owns it, or if it has changed
+//! since the daemon decided to replace it. Its directory may belong to another user, so no symbolic
+//! link is followed, and the work is done with that user's rights.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -16,28 +25,35 @@ use aegis_updates_model::base::digest::Digest;
 use rustix::fs::{Mode, OFlags};
 use serde::{Deserialize, Serialize};
 
+/// The helper's job: replace the file at `path` with a copy of `source`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Replacement {
     pub path: PathBuf,
-    /// The content on which the decision was based.
+    /// The file's content when the daemon decided to replace it.
     pub current: Digest,
-    /// The release in the daemon's own directory. The database's user can change a private copy.
+    /// The release in the daemon's own directory. It is never a node's installed binary, which the
+    /// database's user can change.
     pub source: PathBuf,
+    /// The digest that the new file must have.
     pub target: Digest,
     pub(crate) part: Part,
 }
 
+/// The part of a replacement that one job does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Part {
     /// Writes the new file beside the old one.
     Prepare,
-    /// Renames it. It is written first, unless both files are as `Prepare` has left them.
+    /// Renames the new file over the old one. It is written first, unless both files are still as
+    /// `Prepare` left them.
     Commit(Option<Prepared>),
+    /// Deletes a new file that is no longer needed.
     Discard,
 }
 
-/// The old file and the new one, as they were verified.
+/// The identities of the old file and of the new one, in that order, when their contents were
+/// verified.
 pub(crate) type Prepared = [FileIdentity; 2];
 
 pub(crate) fn temporary_path(path: &Path) -> PathBuf {
@@ -63,14 +79,16 @@ pub(crate) enum Error {
 }
 
 impl Replacement {
-    /// Replaces the file atomically, with the rights of its directory's owner. Blocking.
+    /// Runs this part of the replacement. `Prepare` returns the value for the later `Commit`.
+    /// Blocking.
     pub(crate) fn apply(&self) -> Result<Option<Prepared>, Error> {
         if matches!(self.part, Part::Prepare | Part::Commit(None)) {
             check_unpackaged(&self.path)?;
         }
         let (source, parent) = (open(&self.source)?, files::parent(&self.path));
         let directory = File::open(parent.join("."))?;
-        // This path still leads to the directory if another user renames a parent.
+        // All further access goes through the open directory, so renaming a parent cannot redirect
+        // it.
         let handle = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
         if handle.read_link()? != parent || self.path.is_symlink() {
             return Err(Error::Link);
@@ -85,10 +103,13 @@ impl Replacement {
             group: metadata.gid(),
             groups: vec![fs::symlink_metadata(&path)?.gid()],
         };
-        let owner = Some(&owner).filter(|it| it.user != 0 && rustix::process::geteuid().is_root());
-        let prepared = as_user(owner, || {
+        let must_switch_user = owner.user != 0 && rustix::process::geteuid().is_root();
+        let prepared = as_user(must_switch_user.then_some(&owner), || {
             let result = self.run_part(&source, &temporary, &path);
-            Ok(result.inspect_err(|_| drop(fs::remove_file(&temporary))))
+            if result.is_err() {
+                let _ = fs::remove_file(&temporary);
+            }
+            Ok(result)
         })??;
         directory.sync_all()?;
         Ok(prepared)
@@ -101,9 +122,11 @@ impl Replacement {
         path: &Path,
     ) -> Result<Option<Prepared>, Error> {
         let identity = |it: &Path| Some(FileIdentity::from_metadata(&it.symlink_metadata().ok()?));
+        let is_unchanged =
+            |prepared: Prepared| [path, temporary].map(identity) == prepared.map(Some);
         let prepared = match self.part {
             Part::Discard => return Ok(fs::remove_file(temporary).map(|()| None)?),
-            Part::Commit(Some(it)) if [path, temporary].map(identity) == it.map(Some) => Some(it),
+            Part::Commit(Some(prepared)) if is_unchanged(prepared) => Some(prepared),
             Part::Commit(_) => self.write(source, temporary, path)?,
             Part::Prepare => return self.write(source, temporary, path),
         };
@@ -114,7 +137,8 @@ impl Replacement {
         Ok(None)
     }
 
-    /// Returns `None` if the file already holds the target.
+    /// Copies `source` to `temporary`, and verifies both it and the file at `path`. Returns `None`
+    /// without writing if that file already holds the target.
     fn write(
         &self,
         source: &File,
@@ -130,17 +154,7 @@ impl Replacement {
         let new = files::create_exclusive(temporary, 0o600)?;
         copy_contents(source, &new)?;
         fail_point("shared.written");
-        let (metadata, user) = (old.metadata()?, rustix::process::geteuid());
-        let has = |name| rustix::fs::fgetxattr(&old, name, &mut [0; 0][..]).is_ok();
-        // The next start may depend on these, so the replacement fails if it cannot keep them.
-        let has_rights = has("security.capability") || has("system.posix_acl_access");
-        if user.is_root() || user.as_raw() == metadata.uid() || has_rights {
-            preserve_attributes(&old, &new, &self.path).map_err(io::Error::other)?;
-        } else {
-            // The directory's owner cannot give a file away.
-            fchown(&new, None, Some(metadata.gid()))?;
-            new.set_permissions(Permissions::from_mode(metadata.mode() & 0o777))?;
-        }
+        copy_attributes(&old, &new, &self.path)?;
         new.sync_all()?;
         fail_point("shared.synced");
         let (digest, after) = digest_with_identity(&new)?;
@@ -154,11 +168,28 @@ impl Replacement {
     }
 }
 
+/// Gives `new` the owner, mode and extended attributes of `old`, as far as the current user may.
+fn copy_attributes(old: &File, new: &File, path: &Path) -> io::Result<()> {
+    let (metadata, user) = (old.metadata()?, rustix::process::geteuid());
+    let has = |name| rustix::fs::fgetxattr(old, name, &mut [0; 0][..]).is_ok();
+    // The next start may depend on these, so the replacement fails if it cannot keep them.
+    let has_rights = has("security.capability") || has("system.posix_acl_access");
+    if user.is_root() || user.as_raw() == metadata.uid() || has_rights {
+        preserve_attributes(old, new, path).map_err(io::Error::other)?;
+        return Ok(());
+    }
+    // Only root can give a file to another user, so keep just the group and the mode.
+    fchown(new, None, Some(metadata.gid()))?;
+    new.set_permissions(Permissions::from_mode(metadata.mode() & 0o777))
+}
+
+/// Opens a file for reading, without following a link or blocking on a FIFO.
 fn open(path: &Path) -> io::Result<File> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(rustix::fs::open(path, flags, Mode::empty())?.into())
 }
 
+/// Fails if a system package owns the file, because its package manager must stay in charge of it.
 fn check_unpackaged(path: &Path) -> Result<(), Error> {
     // A package can list `/bin/x` for a file in `/usr/bin`.
     let unmerged = path.strip_prefix("/usr").map(|it| Path::new("/").join(it));

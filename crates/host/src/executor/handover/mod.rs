@@ -1,7 +1,15 @@
-//! Runs the required handovers of this host's database, and the hand-back after a plan.
+//! Moves the primary role of a database that elects no leader itself, such as Valkey.
 //!
-//! Each transfer is stored before it is requested. If a cancelled plan or a daemon restart
-//! interrupts it, the next health sample starts a task that completes or aborts it.
+//! Before such a leader stops, it must give its role to a replica (the *handover*). If `hand_back`
+//! is configured, it takes the role back after the plan (the *hand-back*). Each is a *transfer*: a
+//! request to the database that pauses writes until it completes or is aborted. A transfer that can
+//! be neither completed nor aborted is *stuck*, and the database must not be stopped then.
+//!
+//! The node's `Standing` says whether it has a claim to the role: it is `Lent` between handover and
+//! hand-back, and `Displaced` if the hand-back has failed.
+//!
+//! Each transfer is stored in a file before it is requested. If a cancelled plan or a daemon
+//! restart interrupts it, the next health sample starts a task that completes or aborts it.
 
 #[cfg(test)]
 mod tests;
@@ -30,14 +38,17 @@ const ABORT_AFTER: Duration = Duration::from_secs(10);
 /// How long after a plan its former leader may take to become fit to lead.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The executor's handle on the `Tracker`.
 pub(super) struct Handovers {
     /// The lock allows one transfer at a time.
     tracker: Arc<Mutex<Tracker>>,
+    /// The tracker's state for health probes, which must not wait for the lock.
     report: watch::Receiver<Handover>,
+    /// The latest background run of `Tracker::maintain`.
     task: std::sync::Mutex<Option<AbortOnDropHandle<()>>>,
 }
 
-/// The content of the file.
+/// What the tracker stores in its file, to survive a restart of the daemon.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
@@ -49,12 +60,15 @@ struct Record {
     is_former_leader: bool,
 }
 
+/// Runs this node's transfers, and keeps its standing current.
 struct Tracker {
     path: PathBuf,
     record: Record,
-    /// Differs from `record` after a failed write, which is repeated.
+    /// The file's content. It differs from `record` after a failed write, which is repeated.
     saved: Record,
+    /// Why the recorded transfer is stuck, if it is.
     stuck: Option<String>,
+    /// When a hand-back that is due, but not yet possible, is given up.
     hand_back_deadline: Option<Instant>,
     /// When a plan was last active while this node was `Displaced`.
     displaced_in_plan: Option<Instant>,
@@ -73,6 +87,7 @@ struct Observed {
     name: String,
     /// `None` if the database is unhealthy.
     is_leader: Option<bool>,
+    /// The database is healthy and in rotation.
     is_serving: bool,
 }
 
@@ -119,7 +134,8 @@ impl Executor {
         probe
     }
 
-    /// Starts any work that is due, unless a transfer is running.
+    /// Starts `Tracker::maintain` in the background with this health sample, unless a transfer is
+    /// running.
     pub(super) fn track_handover(&self, node: &NodeName, sample: &Sample) {
         let Some(replication) = sample
             .replication
@@ -174,6 +190,8 @@ impl Tracker {
         }
     }
 
+    /// Gives the leadership to the first peer that accepts it. Succeeds only if stopping this database
+    /// is then safe.
     async fn hand_over(
         &mut self,
         context: &Context<'_>,
@@ -183,7 +201,8 @@ impl Tracker {
         if peers.is_empty() {
             return Ok(());
         }
-        // During a transfer, the leader already reports that it follows.
+        // The role can be trusted only after this, because during a transfer the leader already
+        // reports that it follows.
         self.finish_interrupted(context, time_limit).await?;
         let is_leader = match http.leads(None).await {
             Ok(is_leader) => is_leader,
@@ -196,6 +215,8 @@ impl Tracker {
             self.record.standing = self.record.standing.at_drain(facts);
         }
         if !is_leader {
+            // A node that has handed over may have the only current data if its successor has
+            // failed since.
             if self.record.is_former_leader && !http.has_leading_peer(peers).await {
                 bail!("it has stepped down, but no other member is seen to lead");
             }
@@ -205,10 +226,11 @@ impl Tracker {
         candidates.retain(|peer| !facts.unavailable.contains(&peer.name));
         let transfers = http.plan_handover(&candidates).await?;
         self.record.is_former_leader = true;
-        let (deadline, mut reasons) = (Instant::now() + time_limit, Vec::new());
+        let deadline = Instant::now() + time_limit;
+        let mut reasons = Vec::new();
         // The database may reject a successor, such as the replica of a replica.
         for transfer in transfers {
-            match self.run(context, transfer, deadline).await {
+            match self.run_transfer(context, transfer, deadline).await {
                 Ok(()) => return Ok(()),
                 Err(why) => reasons.push(format!("{why:#}")),
             }
@@ -231,39 +253,11 @@ impl Tracker {
         {
             self.record.is_former_leader = false;
         }
-        let standing = &mut self.record.standing;
-        // An operator accepts the new leader by deleting the file or by turning `hand_back` off.
-        let is_waived = match standing {
-            Standing::Leader | Standing::Follower => false,
-            Standing::Lent { .. } => !http.hands_back(),
-            Standing::Displaced { .. } => {
-                let path = self.path.clone();
-                !http.hands_back()
-                    || matches!(run_blocking(move || path.try_exists()).await, Ok(false))
-            }
-        };
-        if is_waived {
-            *standing = Standing::Follower;
+        if self.is_claim_waived(http).await {
+            self.record.standing = Standing::Follower;
         }
-        if !matches!(standing, Standing::Displaced { .. }) {
-            self.displaced_in_plan = None;
-        } else if !facts.active_plans.is_empty() {
-            self.displaced_in_plan = Some(Instant::now());
-        }
-        // If this node leads as that plan's successor, another may still take the role back.
-        let is_settled = self
-            .displaced_in_plan
-            .is_none_or(|at| at.elapsed() > HAND_BACK_TIMEOUT + ABORT_AFTER);
-        // The sample may be older than the last transfer, so a change needs a new reading.
-        if is_settled
-            && observed
-                .is_leader
-                .is_some_and(|it| standing.with_role(it, facts) != *standing)
-            && let Ok(is_leader) = http.leads(None).await
-        {
-            *standing = standing.with_role(is_leader, facts);
-        }
-        if standing.is_hand_back_due(&facts.active_plans) {
+        self.follow_role(context, observed).await;
+        if self.record.standing.is_hand_back_due(&facts.active_plans) {
             self.hand_back(context, observed).await;
         } else {
             self.hand_back_deadline = None;
@@ -272,7 +266,46 @@ impl Tracker {
         let _ = self.save().await;
     }
 
-    /// Requests at most one transfer, because each attempt can pause writes.
+    /// Whether an operator has accepted the new leader: by turning `hand_back` off or, after a failed
+    /// hand-back, by deleting the record's file.
+    async fn is_claim_waived(&self, http: &Http) -> bool {
+        match self.record.standing {
+            Standing::Leader | Standing::Follower => false,
+            Standing::Lent { .. } => !http.hands_back(),
+            Standing::Displaced { .. } => {
+                let path = self.path.clone();
+                !http.hands_back()
+                    || matches!(run_blocking(move || path.try_exists()).await, Ok(false))
+            }
+        }
+    }
+
+    /// Updates the standing if the database's role has changed, for example by an operator's failover.
+    async fn follow_role(&mut self, context: &Context<'_>, observed: &Observed) {
+        let Context { http, facts, .. } = context;
+        let standing = &mut self.record.standing;
+        if !matches!(standing, Standing::Displaced { .. }) {
+            self.displaced_in_plan = None;
+        } else if !facts.active_plans.is_empty() {
+            self.displaced_in_plan = Some(Instant::now());
+        }
+        // A displaced node may lead only because a recent plan made it the successor. Its role counts
+        // once the other node's time for a hand-back has passed.
+        let is_role_final = self
+            .displaced_in_plan
+            .is_none_or(|at| at.elapsed() > HAND_BACK_TIMEOUT + ABORT_AFTER);
+        let would_change = |is_leader| standing.with_role(is_leader, facts) != *standing;
+        // The sample may be older than the last transfer, so a change needs a new reading.
+        if is_role_final
+            && observed.is_leader.is_some_and(would_change)
+            && let Ok(is_leader) = http.leads(None).await
+        {
+            *standing = standing.with_role(is_leader, facts);
+        }
+    }
+
+    /// Takes the leadership back. If this node is not fit to lead yet, later calls check again until
+    /// `HAND_BACK_TIMEOUT`. Only one transfer is requested, because each can pause writes.
     async fn hand_back(&mut self, context: &Context<'_>, observed: &Observed) {
         let Context { http, peers, facts } = context;
         let deadline = *self
@@ -291,7 +324,7 @@ impl Tracker {
         };
         let result = match planned {
             Ok(transfer) => {
-                self.run(context, transfer, Instant::now() + ABORT_AFTER)
+                self.run_transfer(context, transfer, Instant::now() + ABORT_AFTER)
                     .await
             }
             Err(_) if Instant::now() < deadline => return,
@@ -310,7 +343,8 @@ impl Tracker {
         };
     }
 
-    async fn run(
+    /// Stores the transfer, runs it, and stores its outcome.
+    async fn run_transfer(
         &mut self,
         context: &Context<'_>,
         transfer: Transfer,
@@ -332,7 +366,8 @@ impl Tracker {
         }
     }
 
-    /// Fails if an earlier transfer is still stuck.
+    /// Completes or aborts a transfer that is still recorded, and fails if it is stuck. One that is
+    /// already known to be stuck is checked without waiting.
     async fn finish_interrupted(
         &mut self,
         context: &Context<'_>,
@@ -357,7 +392,8 @@ impl Tracker {
         match outcome {
             Outcome::Stuck(why) => self.stuck = Some(why.clone()),
             Outcome::Moved | Outcome::Failed(_) => {
-                (self.stuck, self.record.transfer) = (None, None)
+                self.stuck = None;
+                self.record.transfer = None;
             }
         }
         if let Err(why) = self.save().await {

@@ -1,5 +1,10 @@
-//! Shell scripts simulate the database's client, and one file holds the state of each member. The
-//! host under test runs `a`, which leads at first.
+//! Tests the handover of a database's primary role before a restart, and the hand-back after the
+//! plan.
+//!
+//! The simulated database has the members `a`, `b` and `c`. The host under test runs `a`, which
+//! leads at first. Each member is a file of `key:value` lines, in which a later line overrides an
+//! earlier one. Shell scripts stand in for the database's client: they read and append to those
+//! files, with the member in `$1` and the successor in `$2`.
 
 use std::fs;
 
@@ -10,8 +15,10 @@ use tempfile::TempDir;
 
 use super::*;
 
+/// The half of a transfer in which the leader gives up its role.
 const STEP_DOWN: &str = "echo role:follower >> $1";
 
+/// The simulated database, and an adapter that is configured with its scripts.
 struct Lab {
     directory: TempDir,
     http: Http,
@@ -57,12 +64,14 @@ impl Lab {
         self.directory.path().join(name)
     }
 
+    /// Resets `member` to a follower that is fit to lead, apart from what `line` overrides.
     fn set(&self, member: &str, line: &str) {
         let status =
             format!("cluster:1\nrole:follower\nlag:0\npriority:1\nlimit:9\nused:9\n{line}\n");
         fs::write(self.path(member), status).unwrap();
     }
 
+    /// Sets the script that runs when a transfer is requested.
     fn on_transfer(&self, script: &str) {
         fs::write(self.path("transfer"), script).unwrap();
     }
@@ -72,6 +81,7 @@ impl Lab {
         Tracker::load(self.path("record"))
     }
 
+    /// Returns the cluster as `a` sees it while `plan` is active.
     fn context(&self, plan: Option<PlanId>) -> Context<'_> {
         let peer = |name: &str| Peer {
             name: name.to_owned(),
@@ -89,13 +99,15 @@ impl Lab {
         }
     }
 
+    /// Hands over during a plan, with no time to wait for a transfer that hangs.
     async fn hand_over(&self) -> anyhow::Result<()> {
         self.tracker()
             .hand_over(&self.context(PLAN), Duration::ZERO)
             .await
     }
 
-    /// Handles a sample when the time for a hand-back is up, and returns the stored standing.
+    /// Handles one health sample as if the time for a hand-back were up, and returns the stored
+    /// standing, which is `a`'s claim to the role.
     async fn maintain(&self, context: Context<'_>, is_serving: bool) -> Standing {
         let observed = Observed {
             name: "a".to_owned(),
@@ -108,6 +120,7 @@ impl Lab {
         self.tracker().record.standing
     }
 
+    /// Returns the names of the members that report that they lead.
     async fn leaders(&self) -> String {
         let mut leaders = String::new();
         for name in ["a", "b", "c"] {
@@ -123,6 +136,8 @@ const PLAN: Option<PlanId> = Some(PlanId(1));
 
 #[tokio::test]
 async fn handover_skips_members_that_must_not_lead() {
+    // Each case makes `b` unfit, so `c` must become the leader. `b` is then told to follow it,
+    // unless `b` is a learner or belongs to another cluster.
     let follows = "b follows c\nb saves\n";
     for (line, rest) in [
         ("learner:true", ""),
@@ -152,6 +167,7 @@ async fn handover_skips_members_that_must_not_lead() {
 #[tokio::test]
 async fn unknown_role_fails_unless_a_peer_leads() {
     let lab = Lab::new();
+    // `a` does not respond.
     fs::remove_file(lab.path("a")).unwrap();
     lab.hand_over().await.unwrap_err();
     lab.set("b", "role:leader\ncluster:2");
@@ -163,6 +179,7 @@ async fn unknown_role_fails_unless_a_peer_leads() {
 #[tokio::test]
 async fn hanging_transfer_is_aborted_only_while_the_successor_follows() {
     let lab = Lab::new();
+    // The successor stops responding. It may have become the leader, so an abort would be unsafe.
     lab.on_transfer(&format!("{STEP_DOWN}; rm $2"));
     lab.hand_over().await.unwrap_err();
     // `a` now reports that it follows, but it still must not stop.
@@ -222,6 +239,7 @@ async fn failed_hand_back_keeps_the_current_leader_and_is_not_repeated() {
         let mut context = lab.context(None);
         context.facts.obstacle = (fault == "unverified").then_some(fault);
         lab.maintain(context, fault != "drained").await;
+        // The fault is gone, but no second attempt follows.
         lab.set("a", "");
         let standing = lab.maintain(lab.context(None), true).await;
         assert!(matches!(standing, Standing::Displaced { .. }), "{fault}");

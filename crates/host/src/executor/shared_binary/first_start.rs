@@ -1,12 +1,23 @@
-//! Puts a release into the shared file before its first live start, if an ecosystem file can start
-//! that file (R15). A failure never keeps the database down: the next pass repeats and reports it.
+//! During an update, puts the new release into a binary file that several nodes share, before that
+//! release first starts on the live data.
+//!
+//! The node itself runs a private copy, but an operator's PM2 ecosystem file can still start the
+//! shared file. A release may rewrite the data as soon as it starts, so from then on that file must
+//! not be older. There are two steps:
+//!
+//! - `prepare_shared` runs while the node still serves. It waits until every node has *moved* to
+//!   its private copy, and writes the release beside the shared file.
+//! - `raise_shared` runs just before the start, and renames that file into place.
+//!
+//! A failure never keeps the database down. The *pass* that the parent module runs every second
+//! (`run_pass`) repeats the replacement, and reports the failure.
 
 use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::spec::Binary;
-use aegis_updates_node::shared_binary::{Decision, decide};
+use aegis_updates_node::shared_binary::Decision;
 use tokio::time::{sleep, timeout};
 
 use super::{Follower, State};
@@ -20,6 +31,7 @@ const PREPARE_WAIT: Duration = Duration::from_secs(15);
 const REPLACE_WAIT: Duration = Duration::from_secs(10);
 
 impl Executor {
+    /// Writes the update's target beside the shared file, once the other nodes have moved.
     pub(in crate::executor) async fn prepare_shared(&self) {
         let Some(follower) = &self.follower else {
             return;
@@ -34,56 +46,57 @@ impl Executor {
         }
     }
 
-    /// Returns what would be decided if the update started its target now.
+    /// Finds out what would be decided if the update started its target now, and writes the file if
+    /// that is a replacement. Returns `None` if this start does not concern the shared file, or if the
+    /// facts cannot be read.
     async fn try_prepare(&self, follower: &Follower) -> Option<Decision> {
         let state = &mut *follower.state.lock().await;
         let latest = self.latest.borrow().clone();
-        let (node, target) = (&latest.ledger.as_ref()?.node, latest.target()?);
-        if !state.own.clone().expect_start(target) {
+        let node = &latest.ledger.as_ref()?.node;
+        let target = latest.target()?;
+        // `expect_start` records the start, which has not happened yet, so it only gets copies here.
+        let concerns_file = state.own.clone().expect_start(target);
+        if !concerns_file {
             return None;
         }
+        // The pass moves this node.
         self.run_pass(follower, state).await.ok()?;
         let mut survey = self.survey(follower, state, node, &latest).await.ok()??;
-        let (_, own) = survey.sharers.iter_mut().find(|(name, _)| name == node)?;
-        own.as_mut()?.expect_start(target);
-        let decision = decide(survey.file, &survey.sharers, |it| {
-            self.link.is_quarantined(it)
-        });
-        if decision == Decision::Replace(target.clone())
-            && state.prepared.is_none_or(|(it, _)| it != target.digest)
-        {
+        let (_, own_report) = survey.sharers.iter_mut().find(|(name, _)| name == node)?;
+        own_report.as_mut()?.expect_start(target);
+        let decision = self.decide_shared(&survey);
+        let was_tried = state
+            .prepared
+            .is_some_and(|(digest, _)| digest == target.digest);
+        if decision == Decision::Replace(target.clone()) && !was_tried {
             let prepared = self
                 .replace_shared(&follower.path, &survey, target.digest, Part::Prepare)
                 .await;
-            // The replacement itself repeats a failure, and reports it.
+            // After a failure, the replacement itself writes the file, and reports a second failure.
             state.prepared = Some((target.digest, prepared.unwrap_or_default()));
         }
         Some(decision)
     }
 
-    /// Runs before anything can start `binary` on the live data.
-    pub(in crate::executor) async fn raise_shared(&self, binary: Digest) {
-        let planned = self
-            .latest
-            .borrow()
-            .target()
-            .filter(|it| it.digest == binary)
-            .cloned();
-        let version = planned
-            .map(|it| it.version)
-            .or_else(|| self.link.version_of(binary));
+    /// Records that this node is about to run `digest`, and replaces the shared file if that makes it
+    /// outdated. Runs before anything can start that binary on the live data.
+    pub(in crate::executor) async fn raise_shared(&self, digest: Digest) {
+        let planned = self.latest.borrow().target().cloned();
+        let version = match planned {
+            Some(target) if target.digest == digest => Some(target.version),
+            _ => self.link.version_of(digest),
+        };
         let (Some(follower), Some(version)) = (&self.follower, version) else {
             return;
         };
-        let target = Binary {
-            version,
-            digest: binary,
-        };
+        let target = Binary { version, digest };
         let replace = async {
             let state = &mut *follower.state.lock().await;
+            // The first pass loads the history, which would overwrite what `expect_start` records.
             if state.stored.is_none() {
                 self.run_pass(follower, state).await?;
             }
+            // The start cannot wait for the retry delay of an earlier failure.
             state.failure = None;
             match state.own.expect_start(&target) {
                 true => self.run_pass(follower, state).await,
@@ -98,11 +111,13 @@ impl Executor {
             );
         }
     }
-
-    /// Deletes the file of an update that was withdrawn before its start.
+    /// Deletes the file that was written beside the shared one for an update that was then
+    /// withdrawn. The first call also looks for one that an earlier daemon left behind.
     pub(super) async fn discard_prepared(&self, path: &Path, state: &mut State, file: Digest) {
-        let is_first_check = !std::mem::replace(&mut state.is_tidy, true);
-        if (state.prepared.take().is_some() || is_first_check) && temporary_path(path).exists() {
+        let may_exist = state.prepared.take().is_some() || !state.has_checked_leftover;
+        state.has_checked_leftover = true;
+        if may_exist && temporary_path(path).exists() {
+            // `Discard` copies nothing, so the source and the digests are placeholders.
             let job = Replacement {
                 path: path.into(),
                 current: file,

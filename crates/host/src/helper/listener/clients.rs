@@ -1,11 +1,14 @@
-//! Ends the connections that clients opened before they were shut out.
+//! Closes the connections that clients opened before a restart, after letting their requests
+//! finish.
 //!
-//! A firewall's reset reaches only the client. Aegis would wait for the rest of the request and
-//! never exit, so the database's own socket is reset, once its request has had time to finish.
+//! The listener calls this once its firewall rules refuse new connections. The rules alone are not
+//! enough: their reset reaches only the client, and Aegis would wait for the rest of the request
+//! and never exit. The database's own socket is therefore reset.
 //!
-//! A pool replaces a connection that was reset while idle, but a request that crosses the reset
-//! fails. The next request is least likely just after a response, so a connection in use is reset
-//! then.
+//! The listener does not see these requests. It infers their progress from the kernel's statistics
+//! for each socket (`Traffic`). A connection pool replaces a connection that was reset while idle,
+//! but a request that crosses the reset fails. A connection is therefore reset when it has been
+//! quiet for a while, or just after a response, when the next request is least likely.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,21 +24,27 @@ use super::{ListenerSettings, OWN_MARK, POLL_INTERVAL};
 
 /// How long a request may take to finish, and how long the database may then take to abandon it.
 pub(crate) const REQUEST_GRACE: Duration = Duration::from_secs(5);
-/// A shorter silence may be the pause before a request, or within a response.
+/// How long a connection must be silent to count as idle. A shorter silence may be the pause before
+/// a request, or within a response.
 const QUIET_MS: u32 = 300;
-/// A load balancer has drained the node, so it sends no further request.
+/// The same for a load balancer. It is shorter, because the node is drained and the balancer sends
+/// no further request.
 const BALANCER_QUIET_MS: u32 = 100;
-/// A client that has not sent its next request by then pauses between requests.
+/// How long after a response a connection in use is reset. A client that has sent nothing by then
+/// pauses between requests, so the reset is unlikely to cross one.
 const PAUSE_MS: u32 = 4;
 /// Up to this many segments may be a TLS handshake, which a request follows at once.
 const HANDSHAKE_SEGMENTS: u32 = 4;
 
+/// The clients' connections to the database, while one restart closes them.
 pub(crate) struct Clients<'a> {
     settings: &'a ListenerSettings,
-    /// The sockets that were reset, or whose request could not be cut.
+    /// The sockets that were reset, or whose reset failed during a request. `settle` waits for
+    /// them.
     inodes: Vec<u64>,
+    /// A reset was attempted while a request may have been running.
     has_cut_request: bool,
-    /// The database's process, once it was needed.
+    /// The database's PID, cached by `is_server_busy`.
     server: Option<u32>,
 }
 
@@ -49,27 +58,32 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Resets each connection when its request has finished, or after `grace`. Fails if a request is
-    /// left that the kernel cannot cut.
+    /// Resets each connection when its request has finished, or after `grace`. Fails if the kernel
+    /// refuses to reset a connection on which a request may be running.
     pub(crate) async fn disconnect(&mut self, grace: Duration) -> io::Result<()> {
-        let (began, mut first_seen) = (Instant::now(), BTreeMap::new());
+        let began = Instant::now();
+        // The traffic of each connection when this loop first saw it.
+        let mut first_seen = BTreeMap::new();
         loop {
+            // Handshakes and pauses are awaited only at first, because a client without pauses must
+            // not keep all others waiting.
             let is_early = began.elapsed() < grace.min(Duration::from_millis(QUIET_MS.into()));
-            // A client without pauses must not keep all others waiting.
             let pause_ms = if is_early { PAUSE_MS } else { 0 };
             let mut is_waiting = is_early && !self.connections(StateFlags::SYN_RECV)?.is_empty();
             for socket in self.connections(StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT)? {
-                let is_drained = self.settings.balancers.contains(&socket.remote().ip());
-                let is_busy = !is_drained
+                let is_balancer = self.settings.balancers.contains(&socket.remote().ip());
+                // If the statistics do not show whether a request or a response came last, the
+                // database's activity decides.
+                let is_busy = !is_balancer
                     && socket.traffic().is_some_and(Traffic::is_ambiguous)
                     && self.is_server_busy(&socket);
+                // That check takes time, and the reset must rest on current statistics.
                 let socket = socket.refreshed();
                 let traffic = socket.traffic();
                 let first = *first_seen.entry(socket.remote()).or_insert(traffic);
-                let quiet_ms = if is_drained {
-                    BALANCER_QUIET_MS
-                } else {
-                    QUIET_MS
+                let quiet_ms = match is_balancer {
+                    true => BALANCER_QUIET_MS,
+                    false => QUIET_MS,
                 };
                 let has_finished = first.zip(traffic).is_some_and(|(first, now)| {
                     !now.is_in_request(is_busy)
@@ -113,10 +127,12 @@ impl<'a> Clients<'a> {
                 sleep(POLL_INTERVAL).await;
             }
         }
+        // If the search for the sockets' process failed, a cut request may still be running.
         owner.is_err() && self.has_cut_request
     }
 
-    /// A process that cannot be found may be executing a request.
+    /// Whether the process that holds `socket` is computing. If it cannot be found, it counts as
+    /// busy.
     fn is_server_busy(&mut self, socket: &Socket) -> bool {
         block_in_place(|| {
             self.server = self
@@ -126,6 +142,7 @@ impl<'a> Clients<'a> {
         })
     }
 
+    /// Lists the database's sockets in these states, except those of the daemon and the listener.
     fn connections(&self, states: StateFlags) -> io::Result<Vec<Socket>> {
         let mut sockets = block_in_place(|| tcp::sockets(states))?;
         sockets.retain(|socket| {
@@ -137,16 +154,18 @@ impl<'a> Clients<'a> {
     }
 }
 
-/// If the traffic is unknown, a request may be running.
+/// Whether a request may be waiting for its response. If the traffic is unknown, it may.
 fn awaits_response(traffic: Option<Traffic>) -> bool {
     traffic.is_none_or(Traffic::awaits_response)
 }
 
+/// Whether the client has received everything, and the database has sent nothing for `for_ms`.
 const fn is_quiet(traffic: Traffic, for_ms: u32) -> bool {
     traffic.unacknowledged_bytes == 0 && traffic.sent_ago_ms >= for_ms
 }
 
-/// Whether a connection that is in no request has finished one since `first`.
+/// Whether a connection with no request in progress has finished one since `first`, and has then
+/// paused for `pause_ms`.
 const fn has_just_responded(first: Traffic, now: Traffic, pause_ms: u32) -> bool {
     // The database needs a moment to become busy with a request that has just arrived.
     let pause_ms = if now.is_ambiguous() {

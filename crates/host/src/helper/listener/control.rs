@@ -1,6 +1,11 @@
-//! The files through which the daemon coordinates with the write listener. The listener is a
-//! separate process that stores the peers' replicated writes while the database is down, and
-//! replays them later. Either process can restart at any time.
+//! The files through which the daemon coordinates with the listener. The listener is a separate
+//! process that shuts clients out during a restart, stores the peers' replicated writes, and
+//! replays them later. Either process can restart at any time, and both use `Control`.
+//!
+//! The daemon *holds* the listener for a restart, and *releases* it when the replay may start. A
+//! hold's `Terms` say who is kept from the database. Once no client can write, the listener records
+//! a *fence*. If the daemon finds the same fence before and after a restart, nothing has written in
+//! between.
 //!
 //! | File | Written by | Meaning |
 //! |---|---|---|
@@ -8,7 +13,7 @@
 //! | `listener` | listener | Identifies the process, once its rules are in place |
 //! | `fence` | listener | Identifies the period in which nothing has written to the database |
 //! | `report.json`, `error` | listener | The outcome |
-//! | Each `Flag` | listener | |
+//! | Each `Flag` | listener | One fact about its state, which holds if the file exists |
 //! | `lease` | daemon | Touched every second. If it expires, the listener replays and exits |
 //! | `release` | daemon | The replay may start. Without it, the listener is held |
 //! | `standby` | daemon | The listener is wanted: it stays after the replay. Without it, it is dismissed |
@@ -48,11 +53,12 @@ impl Flag {
     pub(crate) const ACTIVE: Self = Self("active");
     /// Peers and clients reach the database.
     pub(crate) const OPEN: Self = Self("open");
-    /// Clients may be refused, so the daemon must use `FENCE_SOURCE`.
+    /// Clients may be refused, so the daemon must connect from `FENCE_SOURCE`, which the rules
+    /// exempt.
     pub(crate) const MARKER: Self = Self("marker");
     /// The same for `FENCE_SOURCE_V6`.
     pub(crate) const MARKER_V6: Self = Self("marker.v6");
-    /// The fence cut a request.
+    /// The fence reset a connection whose request the database may still be executing.
     pub(crate) const CUT: Self = Self("cut");
     /// The hold has no fence, because a request could not be cut or clients are not shut out.
     pub(crate) const UNFENCED: Self = Self("unfenced");
@@ -62,6 +68,7 @@ impl Flag {
     pub(crate) const PAUSED: Self = Self("paused");
 }
 
+/// Starts the name of a queue that was set aside for an operator. A Unix time follows.
 const ABANDONED_PREFIX: &str = "undelivered-";
 
 /// Returns the file that exists while this host may refuse its database's clients. `directory` is
@@ -121,6 +128,7 @@ impl Control {
         files::remove_durably(&self.directory.join("release")).map_err(failed)
     }
 
+    /// Asks the listener to change who is kept from the database.
     pub(crate) fn set_terms(&self, terms: &Terms) -> Result<(), DataError> {
         self.write_terms("terms", terms).map_err(failed)
     }
@@ -129,6 +137,7 @@ impl Control {
         self.read_terms("terms")
     }
 
+    /// Tells the daemon that the rules now follow `terms`.
     pub(super) fn confirm_terms(&self, terms: &Terms) -> Result<(), Error> {
         self.write_terms("terms-in-effect", terms)
     }
@@ -137,7 +146,8 @@ impl Control {
         self.read_terms("terms-in-effect")
     }
 
-    /// Unreadable terms must neither keep clients out nor prove that they were kept out.
+    /// Unreadable terms count as `Nobody`, because they must neither keep clients out nor prove
+    /// that they were kept out.
     fn read_terms(&self, name: &str) -> Terms {
         match fs::read_link(self.directory.join(name)) {
             Ok(text) => serde_json::from_str(&text.to_string_lossy()).unwrap_or(Terms::Nobody),
@@ -146,7 +156,8 @@ impl Control {
         }
     }
 
-    /// A short symbolic link needs no free block.
+    /// Stores the terms as the target of a symbolic link. A short link needs no free block, so this
+    /// works on a full disk.
     fn write_terms(&self, name: &str, terms: &Terms) -> Result<(), Error> {
         if *terms == Terms::default() {
             return self.remove(name);
@@ -159,7 +170,8 @@ impl Control {
             .map_err(io_context("write", &path))
     }
 
-    /// If this fails, clients wait for their whole time.
+    /// Sets whether the restart has stopped making progress, in which case the listener refuses
+    /// waiting clients. If this fails, they only wait for their whole time.
     pub(crate) fn set_given_up(&self, has_given_up: bool) {
         let _ = self.set_file("given-up", has_given_up && self.directory.exists());
     }
@@ -212,6 +224,7 @@ impl Control {
         self.directory.join("release").exists()
     }
 
+    /// Returns what the daemon's files ask of the listener.
     pub(super) fn order(&self) -> Order {
         match self.is_released() {
             false => Order::Restart(self.terms()),
@@ -234,31 +247,35 @@ impl Control {
         self.directory.join(flag.0).exists()
     }
 
-    /// A flag that cannot be read is neither set (`has`) nor clear.
+    /// Whether a flag is known not to be set. One that cannot be read is neither set (`has`) nor
+    /// clear.
     fn is_clear(&self, flag: Flag) -> bool {
         is_missing(&self.directory.join(flag.0))
     }
 
-    /// Records that this listener's rules are in place. A symbolic link is atomic, and needs no free
-    /// block.
+    /// Records that this listener's rules are in place, with the current time as its ID. A symbolic
+    /// link is atomic, and needs no free block.
     pub(super) fn announce(&self) -> Result<(), Error> {
         let path = self.directory.join("listener");
         let linked = std::os::unix::fs::symlink(since_boot_ms().to_string(), &path);
         linked.map_err(io_context("create", &path))
     }
 
-    /// Identifies the listener that would store a write if the database were down.
+    /// Returns the ID of the running listener, once its rules are in place. That listener would
+    /// store a write if the database were down.
     pub(crate) fn listener_id(&self) -> Option<u64> {
         if !self.is_running() {
             return None;
         }
         match fs::read_link(self.directory.join("listener")) {
             Ok(id) => id.to_str()?.parse().ok(),
+            // A listener that stores writes counts even without an ID.
             Err(_) => self.has(Flag::ACTIVE).then_some(0),
         }
     }
 
-    /// Starts this listener's fence with the given number, through which `admitted` packets have passed.
+    /// Records a fence. The listener's process and `number` identify it, and `admitted` counts the
+    /// packets that the unit's stop command has sent through it.
     pub(crate) fn raise_fence(&self, number: u64, admitted: u64) -> Result<(), Error> {
         let listener = ProcessIdentity::from_pid(std::process::id());
         let path = self.directory.join("fence");
@@ -289,11 +306,13 @@ impl Control {
         !self.is_clear(Flag::CUT)
     }
 
+    /// Whether a listener is known to hold the lock.
     pub(crate) fn is_running(&self) -> bool {
         matches!(self.probe_lock(), Err(TryLockError::WouldBlock))
     }
 
-    /// If the lock cannot be tested, the listener is neither running nor stopped.
+    /// Whether the lock is known to be free. If it cannot be tested, the listener is neither
+    /// running nor stopped.
     pub(crate) fn is_stopped(&self) -> bool {
         self.probe_lock().is_ok()
     }
@@ -351,6 +370,8 @@ impl Control {
         Ok(None)
     }
 
+    /// Reads what has become of the stored writes, including the losses that are recorded outside
+    /// `report.json`.
     pub(crate) fn report(&self) -> Result<Report, DataError> {
         let report = json_file::read(&self.directory.join("report.json"));
         let mut report: Report = report.map_err(failed)?.unwrap_or_default();
@@ -360,7 +381,8 @@ impl Control {
         Ok(report)
     }
 
-    /// Counts a refused write on a full disk. The count is the length of `lock`, which takes no space.
+    /// Counts a refused write when the report cannot be saved. The count is the length of the
+    /// sparse file `lock`, which can grow on a full disk.
     pub(super) fn note_refusal(&self) {
         let lock = File::options()
             .write(true)
@@ -373,11 +395,13 @@ impl Control {
     }
 
     pub(crate) fn clear_report(&self) -> Result<(), DataError> {
+        // Emptying the file resets the count of `note_refusal`.
         self.touch("lock").map_err(failed)?;
         self.set(Flag::PAUSED, false).map_err(failed)?;
         self.remove("report.json").map_err(failed)
     }
 
+    /// Leaves the listener's fatal error for the daemon's `take_error`.
     pub(crate) fn record_error(&self, error: &str) {
         // If this fails too, the daemon reports a timeout.
         let _ = files::write_durably(&self.directory.join("error"), error.as_bytes(), 0o600);

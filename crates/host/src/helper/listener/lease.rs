@@ -1,7 +1,13 @@
-//! Notices that the daemon has stopped renewing its lease, or that the listener did not run.
+//! The daemon's lease on the listener, the process that shuts clients out and stores replicated
+//! writes during a restart.
 //!
-//! The lease counts only the time in which the listener ran and saw no renewal. A step of the wall
-//! clock or a suspended host therefore ends no fence.
+//! The daemon renews the lease by touching a file. If it dies, the lease expires, and the listener
+//! replays its writes, lets clients in and exits. A dead daemon therefore cannot keep the database
+//! closed.
+//!
+//! The lease ages only while the listener runs, so a step of the wall clock or a suspended host
+//! does not end it. A long pause of the listener is reported instead, because the peers may have
+//! given up on writes meanwhile.
 
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
@@ -19,10 +25,17 @@ const TICK: Duration = Duration::from_millis(100);
 
 pub(crate) struct Lease {
     control: Control,
-    /// The last renewal, and how long the listener has run since it saw that one.
-    last: Mutex<(Option<SystemTime>, u64)>,
+    last: Mutex<Renewal>,
 }
 
+/// The last renewal that the listener has seen.
+#[derive(Default)]
+struct Renewal {
+    /// The modification time of the lease's file, or `None` if there is no file.
+    modified: Option<SystemTime>,
+    /// How long the listener has run since it first saw that time.
+    age_ms: u64,
+}
 impl Lease {
     pub(crate) fn new(control: Control) -> Self {
         Self {
@@ -33,18 +46,19 @@ impl Lease {
 
     /// Whether the replay may start, because the daemon has allowed it or is gone.
     pub(crate) fn is_released(&self) -> bool {
-        self.control.is_released() || self.advance(0)
+        self.control.is_released() || self.has_expired()
     }
 
+    /// Returns the daemon's order, or `Leave` if the daemon is gone.
     pub(crate) fn order(&self) -> Order {
-        if self.advance(0) {
+        if self.has_expired() {
             Order::Leave
         } else {
             self.control.order()
         }
     }
 
-    /// Counts the time until the future is dropped.
+    /// Ages the lease until the future is dropped.
     pub(crate) async fn keep_time(&self, has_peers: bool) {
         let mut last_ms = since_boot_ms();
         loop {
@@ -55,28 +69,34 @@ impl Lease {
         }
     }
 
+    /// Accounts for the time since the last tick. A long gap means that the listener did not run.
     fn tick(&self, elapsed_ms: u64, has_peers: bool) {
         if elapsed_ms <= PAUSE_MAX_MS {
             self.advance(elapsed_ms);
         } else if has_peers && self.control.set(Flag::PAUSED, true).is_err() {
+            // The disk may be full. Counting a refused write needs no space, and also reports a loss.
             self.control.note_refusal();
         }
     }
 
-    /// Ages the lease, and returns whether it has expired.
+    fn has_expired(&self) -> bool {
+        self.advance(0)
+    }
+
+    /// Ages the lease unless it has been renewed, and returns whether it has expired.
     fn advance(&self, elapsed_ms: u64) -> bool {
         let mut last = self.last.locked();
-        let renewal = self.control.last_renewal();
-        let age_ms = if last.0 == renewal {
-            last.1 + elapsed_ms
-        } else {
+        let modified = self.control.last_renewal();
+        let is_renewed = modified != last.modified;
+        let age_ms = if is_renewed {
             0
+        } else {
+            last.age_ms + elapsed_ms
         };
-        *last = (renewal, age_ms);
-        renewal.is_none() || age_ms > LEASE_MS
+        *last = Renewal { modified, age_ms };
+        modified.is_none() || age_ms > LEASE_MS
     }
 }
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,8 +1,19 @@
-//! The listener: a process that stores the writes that peers replicate while the database is down,
-//! and replays them in order. It runs from the node's restart to the end of the plan.
+//! The listener: a root process that keeps writes away from the database during a restart. It stores
+//! the writes that peers replicate meanwhile, and replays them in order afterwards. It runs from the
+//! node's restart to the end of the plan, and survives a restart of the daemon.
 //!
-//! The `node` crate's `fence::next_mode` chooses its mode. The main loop gathers the facts, `state` puts the
-//! mode into effect, and `control` has the files through which the daemon gives its order.
+//! | Term | Meaning |
+//! |---|---|
+//! | Hold | The daemon's order for a restart: store the peers' writes, and shut clients out |
+//! | Fence | A period of a hold in which firewall rules let no client reach the database. Record counts from before and after the restart are then comparable |
+//! | Fence source | The source address that passes the fence. The daemon's own requests use it |
+//! | Release | The end of a hold. The replay may start |
+//! | Standby | After the replay, the listener stays in case the database crashes |
+//! | Dismissal | The end of the standby. The listener exits once it has replayed everything |
+//!
+//! This file has the setup and the main loop. The loop reads the daemon's order from the files in
+//! `control`, gathers the facts, lets the pure function `next_mode` choose who may reach the
+//! database, and has `state` put that mode into effect.
 //!
 //! The listener never touches the database's files. A stored write is acknowledged only once it is on
 //! disk, and every outcome other than delivery in order is in the report that the daemon reads:
@@ -68,20 +79,23 @@ const STORE_BYTES_MAX: u64 = 256 << 20;
 /// higher bits, which container networks and VPNs interpret.
 const OWN_MARK: u32 = 0x61;
 
+/// What a listener protects, and how it treats clients. It is fixed for the life of the process.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListenerSettings {
+    /// The address at which this host reaches the database.
     pub database: SocketAddr,
     /// The address that the database listens on, which may be a wildcard.
     pub bind: IpAddr,
-    /// Empty if no peer replicates to this node.
+    /// The addresses from which peers connect. Empty if no peer replicates to this node.
     pub peers: BTreeSet<IpAddr>,
+    /// A hold shuts clients out. Otherwise it only stores the peers' writes.
     #[serde(default)]
     pub refuses_clients: bool,
     /// Clients that are shut out wait for `CLIENT_WAIT` before they are refused.
     #[serde(default)]
     pub clients_wait: bool,
-    /// The load balancers that an agent check drains. They never wait, because that would delay their
-    /// health checks.
+    /// The load balancers that poll the daemon's HAProxy agent check. They are refused at once,
+    /// because a wait would delay their health checks.
     #[serde(default)]
     pub balancers: BTreeSet<IpAddr>,
 }
@@ -99,6 +113,7 @@ impl ListenerSettings {
     }
 }
 
+/// What the main loop shares with the tasks that serve connections.
 struct Listener {
     settings: ListenerSettings,
     control: Control,
@@ -106,17 +121,18 @@ struct Listener {
     upstream: Upstream,
     /// Limits the clients' requests that wait in this process.
     waiting_slots: Semaphore,
-    /// Their writes queue up for this lock, and so leave in order of arrival. It holds the time at
-    /// which the first in line last had to wait.
+    /// Waiting clients' writes queue up for this lock, and so leave in order of arrival. It holds
+    /// the time at which the first in line last had to wait.
     turn: Mutex<Instant>,
     state: Mutex<State>,
+    /// The connections that the listener has accepted. The process exits only after them.
     connections: TaskTracker,
     /// The writes that this process is passing on. A fence must wait for them.
     forwarded_writes: TaskTracker,
 }
 
-/// Runs until every stored write is delivered and the listener is dismissed. An error is also written
-/// to a file for the daemon.
+/// Runs until every stored write is delivered and the listener is dismissed. Returns at once if
+/// another listener is running. An error is also written to a file for the daemon.
 pub(crate) async fn run(settings: ListenerSettings, directory: &Path) -> Result<()> {
     let control = Control::new(directory);
     let Some(lock) = control.lock().await? else {
@@ -138,7 +154,7 @@ async fn listen(
     control: &Control,
     connections: TaskTracker,
 ) -> Result<()> {
-    // A listener that was killed may have left these behind.
+    // Reset the files that a killed listener may have left behind.
     control.lower_fence()?;
     control.confirm_terms(&Terms::Everyone)?;
     control.set(Flag::OPEN, false)?;
@@ -158,8 +174,8 @@ async fn listen(
         rules,
         queue: Some(queue),
         is_overtaking: false,
-        fences: 0,
-        admitted: 0,
+        fences_raised: 0,
+        admitted_packets: 0,
     };
     state.rules.set(Mode::Standby).await?;
     control.announce()?;
@@ -187,8 +203,9 @@ async fn listen(
     listener.forwarded_writes.close();
     let accept = |socket| peers::accept(socket, listener.clone());
     let mut tasks: JoinSet<()> = sockets.into_iter().map(accept).collect();
-    let own = listener.clone();
-    tasks.spawn(async move { own.lease.keep_time(!own.settings.peers.is_empty()).await });
+    let timekeeper = listener.clone();
+    let has_peers = !listener.settings.peers.is_empty();
+    tasks.spawn(async move { timekeeper.lease.keep_time(has_peers).await });
     tokio::select! {
         result = listener.follow_daemon() => result?,
         result = listener.expire_client_wait() => result?,
@@ -203,8 +220,11 @@ async fn listen(
 impl Listener {
     /// The main loop. Returns once the mode is `Off`.
     async fn follow_daemon(&self) -> Result<()> {
+        // Exists from the start of a hold until the database is up after the release.
         let mut raiser: Option<FenceRaiser> = None;
-        let (mut wanted_at, mut progressed_at) = (Instant::now(), Instant::now());
+        // When the daemon last needed this listener, and when the replay last was not stuck.
+        let mut wanted_at = Instant::now();
+        let mut progressed_at = Instant::now();
         loop {
             let mode = self.state.lock().await.rules.mode();
             let may_replay = mode != Mode::Standby && self.lease.is_released();
@@ -216,12 +236,11 @@ impl Listener {
                 }
                 is_up = self.replay(&mut progressed_at).await?;
             }
-            // A fence around a closed port costs nothing, and lets a rollback restore the copy.
-            if !may_replay
-                || source::accepting_socket(self.settings.database)
-                    .await
-                    .is_none()
-            {
+            // A stuck replay eventually ends the fence, but only time with an open port counts.
+            // Around a closed port the fence costs clients nothing, and it proves to a rollback
+            // that restoring the data-directory copy loses no write.
+            let database = self.settings.database;
+            if !may_replay || source::accepting_socket(database).await.is_none() {
                 progressed_at = Instant::now();
             }
             let mut state = self.state.lock().await;
@@ -235,7 +254,7 @@ impl Listener {
                 wanted_at = Instant::now();
             }
             let facts = Facts {
-                can_fence: self.upstream.is_fenced(),
+                can_fence: self.upstream.uses_fence_source(),
                 have_requests_ended: raiser
                     .as_ref()
                     .is_some_and(FenceRaiser::have_requests_ended),
@@ -254,6 +273,7 @@ impl Listener {
             }
             match next {
                 Mode::Off => return Ok(()),
+                // Something has changed, so the next step may be due at once.
                 _ if next != mode || is_up => {}
                 _ if may_replay => sleep(RETRY_PAUSE).await,
                 _ => sleep(POLL_INTERVAL).await,
@@ -261,8 +281,8 @@ impl Listener {
         }
     }
 
-    /// Refuses waiting clients once their time is up or the daemon has given up. It runs beside the main
-    /// loop, so a slow step cannot delay it.
+    /// Refuses waiting clients once their time is up or the daemon has given up on the restart. It
+    /// runs beside the main loop, so a slow step cannot delay it.
     async fn expire_client_wait(&self) -> Result<()> {
         loop {
             sleep(RETRY_PAUSE).await;
@@ -276,26 +296,35 @@ impl Listener {
         }
     }
 
-    /// Shuts no client out while the firewall blocks only the daemon's exempt address. The daemon
-    /// could not verify the database, so that fence would never end.
+    /// Suspends the fence while the host's own firewall blocks the fence source. The daemon could not
+    /// verify the database through such a fence, so clients would be shut out indefinitely.
     async fn watch_source(&self) -> Result<()> {
-        let database = self.settings.database;
         loop {
-            // A daemon that has given up reviews its fence, which may be guarding damaged data.
-            let is_reviewed = self.control.has_given_up()
+            // After a failed restart, the fence may be guarding damaged data. The daemon then decides
+            // when it ends.
+            let is_left_to_daemon = self.control.has_given_up()
                 && self.control.shuts_clients_out()
                 && !self.lease.is_released();
-            if self.settings.refuses_clients
-                && !is_reviewed
-                && let Some(result) = try_source(database).await
-                && result.is_ok() != self.upstream.is_fenced()
-                && (result.is_ok() || self.upstream.accepts_usual_source().await)
-            {
-                self.control
-                    .set_marker(result.is_ok().then_some(database))?;
-                self.upstream.set_fenced(result.is_ok());
+            if self.settings.refuses_clients && !is_left_to_daemon {
+                self.check_source().await?;
             }
             sleep(SOURCE_CHECK_INTERVAL).await;
         }
+    }
+
+    /// Tests the fence source, and makes this process and the daemon use it only if it works.
+    async fn check_source(&self) -> Result<()> {
+        let database = self.settings.database;
+        let Some(result) = try_source(database).await else {
+            return Ok(());
+        };
+        let works = result.is_ok();
+        let has_changed = works != self.upstream.uses_fence_source();
+        // If the default source address is blocked too, changing to it would not help.
+        if has_changed && (works || self.upstream.accepts_default_source().await) {
+            self.control.set_marker(works.then_some(database))?;
+            self.upstream.set_uses_fence_source(works);
+        }
+        Ok(())
     }
 }

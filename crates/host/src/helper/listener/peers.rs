@@ -1,5 +1,11 @@
-//! Serves the diverted connections. It stores replicated writes, makes clients' requests wait, and
-//! forwards heartbeats and the daemons' probes at once, so that they see the real state of the database.
+//! The listener's HTTP server. While the database is down or restarting, firewall rules *divert*
+//! the connections from its peers' addresses here. Each request is handled by its kind:
+//!
+//! | Request | Handling |
+//! |---|---|
+//! | A peer's replicated SQL statement | Stored for the replay, or forwarded if nothing is being stored |
+//! | A peer's heartbeat, or a daemon's probe | Forwarded at once, so that it sees the real state of the database |
+//! | A request of a client that shares a peer's address | Waits until the database serves again (`waiting`) |
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -34,7 +40,8 @@ const HEALTH_BODY_MAX: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(CLIENT_WAIT.0 + 30_000);
 const BACKLOG: u32 = 1024;
 
-/// Opens a transparent socket for each address family in which a peer can reach the database.
+/// Opens a socket for each address family in which a peer can reach the database. It is transparent
+/// (`IP_TRANSPARENT`), so it can accept connections that are addressed to the database.
 pub(crate) fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> {
     let is_used = |loopback: &IpAddr| {
         let is_same_family = |address: &IpAddr| address.is_ipv4() == loopback.is_ipv4();
@@ -73,7 +80,8 @@ pub(crate) async fn accept(socket: TcpListener, listener: Arc<Listener>) {
     }
 }
 
-/// Serves one request. Without keep-alive, the next one follows the rules of its own time.
+/// Serves one request. There is no keep-alive, so the next request needs a new connection, which
+/// reaches the database directly once the diversion has ended.
 async fn serve(stream: TcpStream, listener: Arc<Listener>) {
     let (Ok(local), Ok(remote)) = (stream.local_addr(), stream.peer_addr()) else {
         return;
@@ -92,8 +100,9 @@ async fn serve(stream: TcpStream, listener: Arc<Listener>) {
     }
 }
 
-/// Returns when a hold must cut a response, because Aegis does not exit while it streams one. The
-/// files also show the hold of a listener that has replaced this one.
+/// Returns once a restart has shut clients out for `REQUEST_GRACE`. A response that is still
+/// streaming must then be cut, or Aegis would not exit. It reads the control files, so it also
+/// notices a restart under a listener that has replaced this one.
 async fn await_end_of_grace(control: &Control) {
     loop {
         sleep(RETRY_PAUSE).await;
@@ -106,12 +115,13 @@ async fn await_end_of_grace(control: &Control) {
     }
 }
 
+/// Handles a request as the table in the module's documentation describes.
 async fn respond(
     listener: &Arc<Listener>,
     connection: Connection,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, NoResponse> {
-    let (request, unavailable) = (request.map(Body::new), StatusCode::SERVICE_UNAVAILABLE);
+    let request = request.map(Body::new);
     let (method, path) = (request.method(), request.uri().path());
     let is_read = method.is_safe();
     let is_probe = path == "/health" || path.starts_with("/api/v1/cluster/");
@@ -125,30 +135,41 @@ async fn respond(
         let request = Request::from_parts(parts, body);
         let response = waiting::check_health(listener, connection, request).await;
         // Unlike a closed connection, a 503 makes `curl --retry` try again.
-        return Ok(response.unwrap_or_else(|| reply(unavailable)));
+        return Ok(response.unwrap_or_else(|| reply(StatusCode::SERVICE_UNAVAILABLE)));
     }
     // If the database stays down, a read fails at once, because a proxy can repeat it elsewhere.
     if is_probe || (is_read && !listener.state.lock().await.rules.makes_clients_wait()) {
         return listener.upstream.send(request).await;
     }
-    // A client may share a peer's address.
     let is_query = method == Method::POST && path == QUERY_PATH;
-    if !is_query || !request.headers().contains_key(REPLICATED_HEADER) {
+    let is_replicated = is_query && request.headers().contains_key(REPLICATED_HEADER);
+    if !is_replicated {
         let send = listener
             .upstream
             .send(request.map(|body| connection.guard(body)));
         let response = waiting::deliver(listener, connection, !is_read, send).await;
-        return response.unwrap_or_else(|| Ok(reply(unavailable)));
+        return response.unwrap_or_else(|| Ok(reply(StatusCode::SERVICE_UNAVAILABLE)));
     }
+    forward_or_store(listener, request).await
+}
+
+/// Handles a replicated statement. It is stored if it must queue behind others or wait for a restart,
+/// or if the database cannot be reached.
+async fn forward_or_store(
+    listener: &Arc<Listener>,
+    request: Request<Body>,
+) -> Result<Response<Body>, NoResponse> {
     let (parts, body) = request.into_parts();
     let Ok(statement) = to_bytes(body, BODY_MAX).await else {
         return Ok(reply(StatusCode::PAYLOAD_TOO_LARGE));
     };
-    let writing = {
+    // The token is taken under the lock, so a restart that begins now waits for this write.
+    let token = {
         let state = listener.state.lock().await;
-        (state.queue.is_none() || state.is_overtaking).then(|| listener.forwarded_writes.token())
+        let may_forward = state.queue.is_none() || state.is_overtaking;
+        may_forward.then(|| listener.forwarded_writes.token())
     };
-    if let Some(_writing) = writing {
+    if let Some(_delays_fence) = token {
         let request = Request::from_parts(parts, statement.clone().into());
         match listener.upstream.send(request).await {
             Err(NoResponse(Delivery::NotApplied)) => {}
@@ -158,19 +179,21 @@ async fn respond(
     // A separate task, so that a peer that hangs up cannot interrupt a change of the rules.
     match tokio::spawn(store(listener.clone(), statement)).await {
         Ok(true) => Ok(reply(StatusCode::OK)),
-        _ => Ok(reply(unavailable)),
+        _ => Ok(reply(StatusCode::SERVICE_UNAVAILABLE)),
     }
 }
 
 /// Returns true once the statement is on disk and no later write can overtake it.
 async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
     let mut state = listener.state.lock().await;
+    // In standby, peers are diverted only while the database's port is closed. From the first
+    // stored write on, they must stay diverted until the replay has finished.
     if state.rules.mode() == Mode::Standby {
         let facts = Facts {
             has_writes: true,
             ..Facts::default()
         };
-        // A new hold is left to the main loop.
+        // If the daemon has just ordered a restart, the main loop handles that.
         let mode = next_mode(Mode::Standby, &Order::Stay, facts);
         if state.enter(mode, &listener.lease).await.is_err() {
             listener.control.note_refusal();
@@ -183,6 +206,7 @@ async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
         .is_some_and(|queue| block_in_place(|| queue.push(&statement)))
 }
 
+/// Builds a response in the form that Aegis uses.
 fn reply(status: StatusCode) -> Response<Body> {
     let body = Body::from(format!(r#"{{"success":{}}}"#, status.is_success()));
     (status, [(header::CONTENT_TYPE, "application/json")], body).into_response()

@@ -1,5 +1,6 @@
-//! The durable, bounded queue of SQL statements that peers replicated while the database was down.
-//! It has one file per statement. All methods block.
+//! The listener's durable, bounded queue of the SQL statements that peers replicated while the
+//! database was down. It has one file per statement, and counts every statement that is not
+//! delivered in the `Report` that the daemon reads. All methods block.
 //!
 //! Statements have no ID, so the database cannot detect a duplicate. A file is therefore renamed to
 //! `.sending` before it is sent. If it still has that name after a crash, it is reported as in
@@ -97,7 +98,8 @@ impl Queue {
     /// empty. Call `finish_delivery` with the outcome.
     pub(crate) fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let Some(&(sequence, _)) = self.entries.front() else {
-            // Every loss is recorded already, so a full disk need not keep the peers diverted.
+            // Save the count of replayed statements. A failure is ignored: every loss is recorded
+            // already, and a full disk must not keep the replay from ending.
             if self.report != Report::default() {
                 let _ = self.control.save_report(&self.report);
             }
@@ -144,7 +146,7 @@ impl Queue {
         self.entries.len()
     }
 
-    /// Records that new writes are let past the stored ones.
+    /// Records that new writes are let past the stored ones, because the replay cannot catch up.
     pub(crate) fn note_reordering(&mut self) -> Result<(), Error> {
         self.report.reordered = true;
         self.control.save_report(&self.report)

@@ -1,4 +1,8 @@
-//! Delivers the stored writes in order.
+//! The listener's replay: once the restarted database is up, it delivers the SQL statements that
+//! peers replicated meanwhile, one at a time and oldest first.
+//!
+//! New statements queue behind the stored ones, so the order is kept. If they arrive faster than
+//! the replay delivers, they are let past the queue instead, and the report to the daemon says so.
 
 use std::time::Duration;
 
@@ -12,25 +16,32 @@ use super::upstream::Delivery;
 /// If the queue is no shorter after this much replay, new writes are let past it.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// When a replay last sampled the queue's length, and that length.
-struct Progress(Option<(Instant, usize)>);
-
+/// Watches whether a replay is shrinking the queue.
+#[derive(Default)]
+struct Progress {
+    /// When the queue's length was last sampled, and that length.
+    sample: Option<(Instant, usize)>,
+}
 impl Progress {
     /// Takes a sample once per `CATCH_UP_INTERVAL`, and returns true if the queue has not shrunk.
     ///
     /// Aegis rewrites its SQL file for each statement, so with large tables the peers can add
     /// statements faster than one connection delivers them. The replay would then never end.
     fn detect_stall(&mut self, now: Instant, length: usize) -> bool {
-        if self.0.is_some_and(|(at, _)| now - at < CATCH_UP_INTERVAL) {
+        if self
+            .sample
+            .is_some_and(|(at, _)| now - at < CATCH_UP_INTERVAL)
+        {
             return false;
         }
-        let previous = self.0.replace((now, length));
+        let previous = self.sample.replace((now, length));
         previous.is_some_and(|(_, previous_length)| length >= previous_length)
     }
 }
 
 impl Listener {
-    /// Without peers, the database may use TLS, and there is nothing to deliver.
+    /// Whether the replay can start. Without peers there is nothing to deliver, and the database
+    /// may use TLS, which the listener does not speak. An open port then suffices.
     pub(super) async fn is_database_up(&self) -> bool {
         match self.settings.peers.is_empty() {
             true => self.upstream.is_listening().await,
@@ -38,11 +49,12 @@ impl Listener {
         }
     }
 
-    /// Delivers writes until none is left or the listener is held. Returns false if the database fails.
+    /// Delivers writes until none is left or the daemon begins another restart. Returns false if
+    /// the database fails. Sets `progressed_at` after each statement that the database has handled.
     pub(super) async fn replay(&self, progressed_at: &mut Instant) -> Result<bool> {
-        // Only an unbroken replay can stall. A 429 or 503 ends this one, and is no reason to give up the
-        // order of the writes: `Upstream::replay_source` handles a rate limit.
-        let mut progress = Progress(None);
+        // Each call measures its own progress. An HTTP 429 or 503 ends the call, and is no reason
+        // to give up the order of the writes: `Upstream::replay_source` handles a rate limit.
+        let mut progress = Progress::default();
         loop {
             let mut guard = self.state.lock().await;
             let state = &mut *guard;
@@ -77,7 +89,7 @@ mod tests {
 
     #[test]
     fn replay_stalls_if_an_interval_leaves_the_queue_no_shorter() {
-        let (start, mut progress) = (Instant::now(), Progress(None));
+        let (start, mut progress) = (Instant::now(), Progress::default());
         for (case, seconds, length, expected) in [
             ("first sample", 0, 10, false),
             ("within the interval", 29, 50, false),

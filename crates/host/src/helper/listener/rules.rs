@@ -1,4 +1,6 @@
-//! The nftables rules that divert the peers' connections to the listener and shut clients out.
+//! The listener's nftables rules. During a restart, they divert the peers' connections to the
+//! listener, which stores their writes, and they shut clients out. `Mode` selects the rules, and
+//! `Table` builds their text.
 //!
 //! A client waits if its SYN is dropped, because its kernel repeats the SYN. It has sent no request
 //! yet, so nothing remains if it gives up, and TLS makes no difference.
@@ -33,21 +35,25 @@ use super::{ListenerSettings, OWN_MARK};
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How deep in the hierarchy a unit's control group can be admitted.
 const GROUP_LEVELS: u32 = 12;
+/// Matches the first packet of a connection.
 const SYN: &str = "tcp flags & (syn | ack) == syn";
 
 /// An installed table. Dropping it removes the table.
 pub(crate) struct Rules {
     table: Table,
     mode: Mode,
-    /// When clients were first shut out.
+    /// When clients were first shut out, or `None` while they are let in.
     shut_since: Option<Instant>,
+    /// The installed rules make clients wait, instead of refusing them.
     is_waiting: bool,
-    /// The daemon has given up, so clients do not wait.
+    /// The daemon has given up on the restart, so clients do not wait.
     pub has_given_up: bool,
+    /// The input of `nft`.
     commands: ChildStdin,
     output: Lines<BufReader<pipe::Receiver>>,
 }
 
+/// Builds the `nft` commands for one listener's table.
 struct Table {
     name: String,
     settings: ListenerSettings,
@@ -73,8 +79,9 @@ pub(crate) async fn probe() -> Result<(), DataError> {
     run_tool(tool_command("nft").arg("--check").arg(commands.join("; "))).await
 }
 
-/// Adds the exempt IPv6 address. It is deprecated, so that the kernel avoids it as the source of other
-/// connections. It stays until a reboot, because open connections and this host's other nodes use it.
+/// Adds the IPv6 source address with which the daemon passes the rules. It is marked as deprecated,
+/// so that the kernel avoids it as the source of other connections. It stays until a reboot,
+/// because open connections and this host's other nodes use it.
 pub(crate) async fn add_ipv6_source() -> Result<(), DataError> {
     let arguments = format!("address replace {FENCE_SOURCE_V6}/128 dev lo nodad preferred_lft 0");
     run_ip(&arguments).await
@@ -139,11 +146,13 @@ impl Rules {
         Ok(())
     }
 
-    /// Exempts the processes of a control group from the rules, by giving their packets the mark.
-    /// nftables matches only a control group that already exists, so a start command cannot be exempted.
+    /// Exempts the processes of a control group from the rules, by giving their packets `OWN_MARK`.
+    /// This lets a unit's stop command reach the database. nftables matches only a control group
+    /// that already exists, so a start command cannot be exempted.
     pub(crate) async fn admit(&mut self, group: &str) -> Result<()> {
         ensure!(!group.contains(['"', '\n']), "invalid control group");
-        // `nft` resolves the path under /sys/fs/cgroup, where a hybrid system has version 1.
+        // `nft` resolves the path under /sys/fs/cgroup. A system with both cgroup versions has
+        // version 2 in the subdirectory `unified`.
         let is_hybrid = Path::new("/sys/fs/cgroup/unified").exists();
         let path = format!("{}{group}", if is_hybrid { "unified" } else { "." });
         let (name, destination) = (&self.table.name, self.table.destination());
@@ -151,7 +160,8 @@ impl Rules {
             format!("add chain {name} output {{ type filter hook output priority 0; }}"),
             format!("add counter {name} admitted"),
         ];
-        // In a container, the group's level depends on the kernel's version.
+        // A rule must state the group's depth in the hierarchy. In a container, that depends on the
+        // kernel's version, so there is a rule for each depth.
         commands.extend((1..=GROUP_LEVELS).map(|level| {
             format!(
                 "add rule {name} output {destination} socket cgroupv2 level {level} \"{path}\" \
@@ -178,7 +188,8 @@ impl Rules {
             .context("nft has not listed its counter")
     }
 
-    /// Runs one transaction, and returns its output. That is usually empty, so a `describe` marks the end.
+    /// Runs one transaction, and returns its output. `nft` usually prints nothing, so a `describe`
+    /// command follows, whose known output marks the end.
     async fn commit(&mut self, commands: Vec<String>) -> Result<String> {
         let exchange = async {
             let input = commands.join("; ") + "\ndescribe meta mark\n";
@@ -211,8 +222,10 @@ impl Table {
         }
     }
 
+    /// Returns the commands that create the table and its empty chains.
+    ///
     /// Connections from this host also pass `prerouting`, on the loopback interface. Priority 0
-    /// follows any NAT that translates another address to the database's.
+    /// runs after any NAT that translates another address to the database's.
     fn create(&self) -> Vec<String> {
         let name = &self.name;
         let chain =
@@ -226,6 +239,7 @@ impl Table {
         ]
     }
 
+    /// Returns the expression that matches packets to the database.
     fn destination(&self) -> String {
         let ListenerSettings { database, bind, .. } = self.settings;
         let port = database.port();
@@ -235,6 +249,8 @@ impl Table {
         }
     }
 
+    /// Returns the commands that add the rules of `mode`. Each chain first accepts the daemon's and
+    /// the listener's own packets.
     fn rules(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let (database, destination) = (self.settings.database, self.destination());
         let (family, source) = (family(database.ip()), fence_source(database.ip()));
@@ -255,12 +271,15 @@ impl Table {
         commands
     }
 
+    /// Returns the rules that hand the peers' new connections to the listener.
     fn diversion(&self, mode: Mode) -> Vec<String> {
         if matches!(mode, Mode::Off | Mode::Aside) || self.targets.is_empty() {
             return Vec::new();
         }
         let mut rules = Vec::new();
         if mode == Mode::Standby {
+            // If an ordinary socket listens on the port, the database is up and gets the
+            // connection.
             rules.push(format!("{SYN} socket transparent 0 accept"));
         }
         rules.extend(self.targets.iter().map(|target| {
@@ -273,16 +292,19 @@ impl Table {
         rules
     }
 
+    /// Returns the rules that shut clients out: only new connections in `Closing`, and every packet
+    /// in `Fenced`.
     fn refusal(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let refuse = match mode {
             Mode::Off | Mode::Aside | Mode::Standby | Mode::Diverting => return Vec::new(),
             Mode::Closing => format!("{SYN} goto refuse"),
             Mode::Fenced => "goto refuse".to_owned(),
         };
-        // Only the listener's sockets are transparent.
+        // Diverted connections pass. Only the listener's sockets are transparent.
         let diverted = (!self.targets.is_empty()).then(|| "socket transparent 1 accept".to_owned());
         let mut rules = Vec::from_iter(diverted);
         if clients_wait {
+            // A load balancer is refused at once, because a wait would delay its health checks.
             for &address in &self.settings.balancers {
                 let family = family(address);
                 rules.push(format!("{SYN} {family} saddr {address} goto refuse"));

@@ -1,4 +1,10 @@
-//! Tries the source address by which the fence recognizes the daemon (R18). It needs no privileges.
+//! Tests whether the host's own firewall lets the daemon reach the database from the *fence
+//! source*.
+//!
+//! During a restart, our firewall rules (the fence) shut every client out, and recognize the daemon
+//! only by that source address. If the host's firewall blocks or rewrites the address, the daemon
+//! cannot verify the restarted database. The daemon therefore runs this test before a restart, and
+//! the listener, which owns the fence, repeats it every second. It needs no privileges.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,24 +23,25 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 pub enum Obstacle {
     #[error(
         "the firewall blocks {}. Accept {} on the loopback interface; see docs/reference/ports.md",
-        describe(.0), range(.0)
+        describe_connections(.0), range_to_allow(.0)
     )]
     Filtered(SocketAddr),
     #[error(
         "the firewall translates the source address of {}. Exempt {} from masquerading and SNAT; \
          see docs/reference/ports.md",
-        describe(.0), range(.0)
+        describe_connections(.0), range_to_allow(.0)
     )]
     Translated(SocketAddr),
 }
 
-fn describe(database: &SocketAddr) -> String {
+fn describe_connections(database: &SocketAddr) -> String {
     let source = fence_source(database.ip());
     format!("connections from {source} to {database}, which aegis-updates needs during a restart")
 }
 
-/// A replay that meets a rate limit also uses the neighboring addresses.
-fn range(database: &SocketAddr) -> String {
+/// Returns the addresses that the operator must allow. For IPv4 this is the whole /24, because a
+/// replay of stored writes that meets a rate limit also uses the neighboring addresses.
+fn range_to_allow(database: &SocketAddr) -> String {
     let [a, b, c, _] = FENCE_SOURCE.octets();
     match fence_source(database.ip()) {
         IpAddr::V4(_) => format!("{a}.{b}.{c}.0/24"),
@@ -42,18 +49,22 @@ fn range(database: &SocketAddr) -> String {
     }
 }
 
-/// Returns `None` if nothing can be concluded, for example because the database is down.
+/// Connects from the fence source, and returns what prevents that, if anything. Returns `None` if
+/// nothing can be concluded, for example because the database is down.
 pub(crate) async fn try_source(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     let server = accepting_socket(database).await?;
     if attempt(database).await?.is_ok() {
         return Some(Ok(()));
     }
-    let had_room = accepting_socket(database).await == Some(server);
+    // A database that restarts or has a full accept queue also fails a connection. The firewall is
+    // blamed only for a second failure, with the same socket accepting before and after it.
+    let was_accepting = accepting_socket(database).await == Some(server);
     let result = attempt(database).await?;
-    (had_room && accepting_socket(database).await == Some(server)).then_some(result)
+    let kept_accepting = was_accepting && accepting_socket(database).await == Some(server);
+    kept_accepting.then_some(result)
 }
-
-/// Returns the inode of the database's listening socket, unless its queue is full.
+/// Returns the inode of the database's listening socket. Returns `None` if the port is closed or
+/// its accept queue is full.
 pub(super) async fn accepting_socket(database: SocketAddr) -> Option<u64> {
     let mut sockets = run_blocking(|| tcp::sockets(StateFlags::LISTEN))
         .await
@@ -62,6 +73,7 @@ pub(super) async fn accepting_socket(database: SocketAddr) -> Option<u64> {
     sockets.iter().map(tcp::Socket::inode).min()
 }
 
+/// Makes one connection from the fence source, and checks that the database sees that address.
 async fn attempt(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     let socket = match database {
         SocketAddr::V4(_) => TcpSocket::new_v4().ok()?,
@@ -73,6 +85,8 @@ async fn attempt(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     let Ok(Ok(_open)) = timeout(CONNECT_TIMEOUT, socket.connect(database)).await else {
         return Some(Err(Obstacle::Filtered(database)));
     };
+    // Look for the database's end of the connection: first directly, and then among all sockets,
+    // which include those with an unfinished handshake.
     if tcp::is_established(database, source) {
         return Some(Ok(()));
     }
@@ -80,5 +94,6 @@ async fn attempt(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     if open.await.ok()?.iter().any(|it| it.remote() == source) {
         return Some(Ok(()));
     }
+    // Our end is connected, but no socket has it as its peer, so the address was rewritten.
     tcp::is_established(source, database).then_some(Err(Obstacle::Translated(database)))
 }

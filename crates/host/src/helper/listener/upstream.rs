@@ -1,5 +1,9 @@
-//! The listener's connections to the local database: for the replay, for forwarded requests and for
-//! health checks.
+//! The listener's HTTP client for the local database. It replays stored SQL statements, forwards
+//! requests and checks the database's health.
+//!
+//! While the listener's firewall rules shut clients out (the *fence*), these connections must still
+//! pass. They therefore carry the socket mark `OWN_MARK`, and come from `fence_source`, an address
+//! that the rules exempt.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -31,8 +35,9 @@ const RESPONSE_MAX: usize = 1 << 20;
 
 pub(crate) struct Upstream {
     database: SocketAddr,
-    /// Connections come from `fence_source`, so that they are not cut with those of clients.
-    is_fenced: AtomicBool,
+    /// Connections come from `fence_source`, so that they are not reset with those of clients. It
+    /// is off if clients are never shut out, or if the host's own firewall blocks that address.
+    uses_fence_source: AtomicBool,
     /// The listener's rules are gone, and any rules are those of the next listener.
     is_retired: AtomicBool,
     /// How often a replay has met the rate limit. It wraps around.
@@ -51,8 +56,11 @@ pub(crate) enum Delivery {
     InDoubt,
 }
 
-/// Holds `InDoubt` if the database may have received the request, and `NotApplied` otherwise. It closes
-/// a forwarded request's connection, because any response would suggest that the database is running.
+/// A request got no response. Holds `InDoubt` if the database may have received it, and
+/// `NotApplied` otherwise.
+///
+/// If a forwarded request fails in this way, its sender's connection is closed, because any
+/// response would suggest that the database is running.
 #[derive(Debug, thiserror::Error)]
 #[error("the database did not respond")]
 pub(crate) struct NoResponse(pub Delivery);
@@ -61,18 +69,19 @@ impl Upstream {
     pub(crate) const fn new(settings: &ListenerSettings) -> Self {
         Self {
             database: settings.database,
-            is_fenced: AtomicBool::new(settings.refuses_clients),
+            uses_fence_source: AtomicBool::new(settings.refuses_clients),
             is_retired: AtomicBool::new(false),
             rate_limits: AtomicU8::new(0),
         }
     }
 
-    pub(crate) fn is_fenced(&self) -> bool {
-        self.is_fenced.load(Ordering::Relaxed)
+    pub(crate) fn uses_fence_source(&self) -> bool {
+        self.uses_fence_source.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_fenced(&self, is_fenced: bool) {
-        self.is_fenced.store(is_fenced, Ordering::Relaxed);
+    pub(crate) fn set_uses_fence_source(&self, uses_fence_source: bool) {
+        self.uses_fence_source
+            .store(uses_fence_source, Ordering::Relaxed);
     }
 
     /// Makes further connections those of an ordinary client, which the next fence keeps out.
@@ -80,7 +89,8 @@ impl Upstream {
         self.is_retired.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) async fn accepts_usual_source(&self) -> bool {
+    /// Whether a connection succeeds if the kernel chooses its source address.
+    pub(crate) async fn accepts_default_source(&self) -> bool {
         let connect = async { own_socket(self.database.ip())?.connect(self.database).await };
         matches!(timeout(HEALTH_TIMEOUT, connect).await, Ok(Ok(_)))
     }
@@ -94,6 +104,7 @@ impl Upstream {
         matches!(response, Ok(Ok(response)) if response.status().is_success())
     }
 
+    /// Whether the database's port accepts a connection.
     pub(crate) async fn is_listening(&self) -> bool {
         let connect = self.connect(fence_source(self.database.ip()));
         matches!(timeout(HEALTH_TIMEOUT, connect).await, Ok(Ok(_)))
@@ -105,6 +116,7 @@ impl Upstream {
             .header(header::HOST, self.database.to_string())
             .header(header::CONTENT_TYPE, "application/json")
             .header(REPLICATED_HEADER, "true")
+            // This header keeps the replay from using up the peers' rate limit.
             .header("x-forwarded-for", next_forwarded_for());
         let Ok(request) = request.body(Body::from(statement)) else {
             return Delivery::NotApplied;
@@ -122,6 +134,7 @@ impl Upstream {
             }
             StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
             status if status.is_success() => {
+                // A successful response can still report a failed statement in its body.
                 let body = to_bytes(response.into_body(), RESPONSE_MAX);
                 let Ok(Ok(body)) = timeout(HEALTH_TIMEOUT, body).await else {
                     return Delivery::Applied;
@@ -135,12 +148,15 @@ impl Upstream {
         }
     }
 
-    /// Returns the source address for a replay, which changes after each 429.
+    /// Returns the source address for a replay, which changes after each HTTP 429 (rate limited).
     ///
-    /// A server that ignores `X-Forwarded-For` allows each address 100 statements a minute. Two peers
-    /// may therefore add 200 to the queue while a replay that only waits delivers 100, and the node
-    /// would never return to rotation. IPv6 has only `::1` to spare, from which Aegis accepts that
-    /// header by default. A hold cannot cut these connections, because it begins between deliveries.
+    /// A server that ignores `X-Forwarded-For` allows each address 100 statements a minute. Two
+    /// peers may therefore add 200 to the queue while a replay from one address delivers 100, and
+    /// the node would never return to rotation.
+    ///
+    /// IPv4 moves on to the next address. IPv6 alternates with `::1`, its only spare address, from
+    /// which Aegis accepts that header by default. The other addresses are not exempt from the
+    /// reset of clients' connections, but the next restart begins only between two deliveries.
     fn replay_source(&self) -> IpAddr {
         let changes = self.rate_limits.load(Ordering::Relaxed);
         match fence_source(self.database.ip()) {
@@ -180,7 +196,7 @@ impl Upstream {
             return TcpStream::connect(self.database).await;
         }
         let socket = own_socket(self.database.ip())?;
-        if self.is_fenced() {
+        if self.uses_fence_source() {
             socket.bind((source, 0).into())?;
         }
         socket.connect(self.database).await

@@ -1,4 +1,10 @@
-//! Starts and ends the listener under traffic, with the kernel's real rules.
+//! Tests the listener under traffic, with the kernel's real firewall rules. Each test runs in a
+//! network namespace of its own (`isolate`), against a mock database.
+//!
+//! The test plays the daemon through `Control`. It *holds* the listener as for a restart, so that
+//! peers' writes are stored and clients are shut out, and *releases* it to start the replay. The
+//! *fence* is the listener's record that no client can write. Between holds, the listener is on
+//! *standby*, and stores writes only if the database's port is closed.
 
 mod obstacles;
 mod waiting;
@@ -62,12 +68,8 @@ fn standby_and_hold_store_writes_behind_a_firewall() {
             println!("{address} on {bind}");
             let address: IpAddr = address.parse().unwrap();
             crash_and_restart(ListenerSettings {
-                database: (address, port).into(),
                 bind: bind.parse().unwrap(),
-                peers: [address].into(),
-                refuses_clients: true,
-                clients_wait: true,
-                balancers: BTreeSet::new(),
+                ..settings_as_peer((address, port).into())
             })
             .await;
         }
@@ -100,15 +102,7 @@ fn replay_continues_in_order_when_its_address_is_rate_limited() {
                 .with_state(applied.clone());
             let service = routes.into_make_service_with_connect_info::<SocketAddr>();
             tokio::spawn(axum::serve(socket, service).into_future());
-            let settings = ListenerSettings {
-                database,
-                bind: database.ip(),
-                peers: [database.ip()].into(),
-                refuses_clients: true,
-                clients_wait: true,
-                balancers: BTreeSet::new(),
-            };
-            let node = Fixture::start(&settings).await;
+            let node = Fixture::start(&settings_as_peer(database)).await;
             node.hold().await;
             for sequence in 0..2 {
                 assert!(send(database, format!("[0,{sequence}]")).await);
@@ -121,6 +115,7 @@ fn replay_continues_in_order_when_its_address_is_rate_limited() {
     });
 }
 
+/// Sends writes while the database is down, starting, up and held, and expects them all in order.
 async fn crash_and_restart(settings: ListenerSettings) {
     let (node, applied) = (Fixture::start(&settings).await, Applied::default());
     let control = &node.control;
@@ -192,14 +187,7 @@ fn request_that_outlives_its_reset_is_reported_until_the_fence_ends() {
     isolate(async {
         let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let database = socket.local_addr().unwrap();
-        let settings = ListenerSettings {
-            database,
-            bind: database.ip(),
-            peers: BTreeSet::new(),
-            refuses_clients: true,
-            clients_wait: true,
-            balancers: BTreeSet::new(),
-        };
+        let settings = settings_without_peers(database);
         let mut client = begin_upload(database).await;
         // Aegis keeps the socket open while it executes a statement.
         let _executing = socket.accept().await.unwrap();
@@ -242,17 +230,27 @@ fn expired_lease_ends_the_hold_and_the_standby() {
     });
 }
 
-/// Returns settings under which the test's connections come from a peer's address.
-fn local_peer(port: u16) -> ListenerSettings {
-    let address = IpAddr::from(Ipv4Addr::LOCALHOST);
+fn settings_without_peers(database: SocketAddr) -> ListenerSettings {
     ListenerSettings {
-        database: (address, port).into(),
-        bind: address,
-        peers: [address].into(),
+        database,
+        bind: database.ip(),
+        peers: BTreeSet::new(),
         refuses_clients: true,
         clients_wait: true,
         balancers: BTreeSet::new(),
     }
+}
+
+/// Returns settings under which the test's connections come from a peer's address.
+fn settings_as_peer(database: SocketAddr) -> ListenerSettings {
+    ListenerSettings {
+        peers: [database.ip()].into(),
+        ..settings_without_peers(database)
+    }
+}
+/// The same for a database on the loopback address.
+fn local_peer(port: u16) -> ListenerSettings {
+    settings_as_peer((Ipv4Addr::LOCALHOST, port).into())
 }
 
 /// A listener that begins as a standby.
@@ -289,12 +287,9 @@ async fn upload_server(
         .route("/health", get(async || {}))
         .route("/", post(async |_: String| {}));
     let settings = ListenerSettings {
-        database: (Ipv4Addr::LOCALHOST, 9090).into(),
         bind: socket.local_addr().unwrap().ip(),
         peers: [[127, 0, 0, 9].into()].into(),
-        refuses_clients: true,
-        clients_wait: true,
-        balancers: BTreeSet::new(),
+        ..settings_without_peers((Ipv4Addr::LOCALHOST, 9090).into())
     };
     let server = axum::serve(socket, routes).with_graceful_shutdown(stop.cancelled_owned());
     (settings, tokio::spawn(server.into_future()))
@@ -383,6 +378,7 @@ async fn start_database(bind: IpAddr, routes: Router) -> u16 {
     port
 }
 
+/// Sends a GET request from the address `from`, without reading the response.
 async fn request(from: SocketAddr, to: SocketAddr, path: &str) -> TcpStream {
     let socket = match from {
         SocketAddr::V4(_) => TcpSocket::new_v4().unwrap(),
@@ -403,6 +399,8 @@ async fn expect_ok(mut stream: TcpStream) {
     assert!(response.starts_with("HTTP/1.1 200"), "{response}");
 }
 
+/// Starts and ends a listener many times while peers replicate, and expects every acknowledged
+/// statement exactly once and in order.
 async fn cycle_listener() {
     let applied = Applied::default();
     let routes = Router::new().route(QUERY_PATH, post(execute));
@@ -417,12 +415,8 @@ async fn cycle_listener() {
     let directory = tempfile::tempdir().unwrap();
     let control = Control::new(directory.path());
     let settings = ListenerSettings {
-        database,
-        bind: database.ip(),
         peers: [Ipv4Addr::LOCALHOST.into()].into(),
-        refuses_clients: true,
-        clients_wait: true,
-        balancers: BTreeSet::new(),
+        ..settings_without_peers(database)
     };
     for _ in 0..CYCLES {
         let pause = async { sleep(Duration::from_millis(50)).await };

@@ -1,4 +1,8 @@
-//! Clients wait while the listener is held (R17).
+//! Tests that clients wait during a restart, and are served once it is over.
+//!
+//! The daemon *holds* the listener for a restart, and *releases* it afterwards. An ordinary client
+//! waits because its SYN is dropped. One that shares a peer's address waits inside the listener.
+//! The parent module has the fixtures.
 
 use axum::body::Bytes;
 use axum::extract::DefaultBodyLimit;
@@ -21,20 +25,14 @@ async fn held(
         .route("/", get(record).post(record))
         .layer(DefaultBodyLimit::disable());
     let port = start_database(address, routes.with_state(received.clone())).await;
-    let mut settings = ListenerSettings {
-        database: (address, port).into(),
-        bind: address,
-        peers: BTreeSet::new(),
-        refuses_clients: true,
-        clients_wait: true,
-        balancers: BTreeSet::new(),
-    };
+    let mut settings = settings_without_peers((address, port).into());
     adjust(&mut settings, address);
     let node = Fixture::start(&settings).await;
     node.hold().await;
     (node, settings.database, received)
 }
 
+/// Makes the test's connections come from a peer's address.
 fn as_peer(settings: &mut ListenerSettings, address: IpAddr) {
     settings.peers.insert(address);
 }
@@ -65,6 +63,7 @@ fn requests_are_delivered_after_the_release_unless_their_client_has_gone() {
         ] {
             let (node, database, received) =
                 held(address, |it, own| it.peers.extend(is_peer.then_some(own))).await;
+            // Patient clients wait for the release. Impatient ones hang up before it.
             let patient = [("GET /", 0), ("POST /", 1), ("POST /", 3_000_000)];
             let patient =
                 patient.map(|(request, size)| tokio::spawn(call(database, request, size)));
@@ -171,14 +170,14 @@ fn clients_wait_for_their_whole_time_and_are_then_refused() {
         let began = Instant::now();
         let (node, database, _) = held("127.0.0.1", as_peer).await;
         let mut response = std::pin::pin!(call(database, "POST /", 1));
-        while timeout(RETRY_PAUSE, async {
-            assert_eq!((&mut response).await.unwrap(), "503")
-        })
-        .await
-        .is_err()
-        {
-            node.control.hold().unwrap();
-        }
+        let status = loop {
+            match timeout(RETRY_PAUSE, &mut response).await {
+                Ok(status) => break status.unwrap(),
+                // Renew the lease, as the daemon does.
+                Err(_) => node.control.hold().unwrap(),
+            }
+        };
+        assert_eq!(status, "503");
         assert!(began.elapsed() >= Duration::from_secs(30));
         assert!(node.control.take_refusal() && node.control.fence().is_some());
     });

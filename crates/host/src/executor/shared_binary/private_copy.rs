@@ -1,0 +1,96 @@
+//! Keeps a node's private copy of a shared binary current after an upgrade by hand.
+//!
+//! Nodes that were started from one shared file each get a private copy at their install path, which
+//! is the file that plans replace. An operator can still replace the shared file and restart the
+//! database from it. The copy is then outdated, and a reboot could start it on data that the newer
+//! binary has served. The daemon therefore copies the running binary over it.
+
+use std::time::Duration;
+
+use aegis_updates_host_managers::RunningProcess;
+use aegis_updates_host_os::files::io_failure;
+use aegis_updates_host_os::{proc, run_blocking};
+use aegis_updates_host_release::install_running_binary;
+use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::plans::spec::Binary;
+use aegis_updates_model::plans::version::is_below;
+use aegis_updates_node::host_machine::HealthProbe;
+use aegis_updates_node::shared_binary::History;
+use tokio::time::timeout;
+
+use crate::executor::Executor;
+use crate::executor::latest::Latest;
+use crate::shared_binary::problem::Problem;
+
+/// How long a probe waits for the private copy to be refreshed.
+const REFRESH_WAIT: Duration = Duration::from_secs(5);
+
+impl Executor {
+    /// Stores a probe as the latest one, and returns it. If the database runs another binary than its
+    /// private copy, the copy is refreshed first. `status` would otherwise advise a roll to that
+    /// outdated copy.
+    pub(in crate::executor) async fn record_probe(&self, mut probe: HealthProbe) -> HealthProbe {
+        self.latest.send_modify(|it| it.probe = Some(probe.clone()));
+        let (running, installed) = (probe.database.digest, probe.database.installed);
+        let runs_other_binary = running.is_some() && running != installed;
+        if self.follower.is_some() && runs_other_binary && self.latest.borrow().is_idle() {
+            // This calls `refresh_copy`. It also runs every second, and a failure is logged then.
+            let _ = timeout(REFRESH_WAIT, self.follow_shared()).await;
+            probe.database.installed = self.installed().await.unwrap_or(installed);
+            self.latest.send_modify(|it| it.probe = Some(probe.clone()));
+        }
+        probe
+    }
+
+    /// Copies the running binary over the private copy, if the database was started from the shared
+    /// file. If that would undo a plan's upgrade, it keeps the copy and returns a problem instead.
+    pub(super) async fn refresh_copy(
+        &self,
+        history: &History,
+    ) -> Result<Option<Problem>, DataError> {
+        // An action may be working on the files beside the install path.
+        let Ok(files_lock) = self.prepared_binary.clone().try_lock_owned() else {
+            return Ok(None);
+        };
+        let latest = self.latest.borrow().clone();
+        let Some(running) = running_binary(&latest, history) else {
+            return Ok(None);
+        };
+        if latest.installed() == Some(running.digest) || !latest.is_between_actions() {
+            return Ok(None);
+        }
+        // The process may have been replaced since the probe.
+        let pid = match RunningProcess::find(&*self.process, &self.digests).await {
+            Ok(Some(process)) if process.digest == running.digest => process.identity.pid,
+            _ => return Ok(None),
+        };
+        // Even if the service names the private copy, a wrapper script that has been running since
+        // before that change still starts the shared file.
+        let shared = self.paths.install.shared();
+        let runs_shared_file = shared.is_some_and(|it| proc::executes(pid, it));
+        if !runs_shared_file && !self.needs().await?.starts_shared {
+            return Ok(None);
+        }
+        // A plan installed the copy if the cluster knows its version.
+        let planned = latest.installed().and_then(|it| self.link.version_of(it));
+        if planned.is_some_and(|version| is_below(&running.version, &version)) {
+            return Ok(latest.is_idle().then_some(Problem::OlderStart));
+        }
+        tracing::info!(version = running.version, "updating the private copy");
+        let path = self.paths.install.program().to_owned();
+        let copied = run_blocking(move || {
+            // The copy continues if this future is dropped, so it owns the lock.
+            let _files_lock = files_lock;
+            install_running_binary(pid, &path)
+        });
+        copied.await.map(|()| None).map_err(io_failure)
+    }
+}
+
+/// Returns the running binary, if its version is known. A starting database changes its files before
+/// it reports a version, so until then the version recorded for the shared file stands in.
+fn running_binary(latest: &Latest, history: &History) -> Option<Binary> {
+    let shared = history.followed.clone();
+    let shared = shared.filter(|it| latest.running_digest() == Some(it.digest));
+    latest.running().or(shared)
+}

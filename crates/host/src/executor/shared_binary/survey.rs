@@ -1,0 +1,223 @@
+//! Gathers the facts about a binary file that several nodes of this host share: its content, and
+//! what each of those nodes runs.
+//!
+//! Each daemon publishes a report (`Sharer`) in a file, and reads those of the others. The report
+//! includes the daemon's `History`, which is also stored durably. It records the binary that the
+//! node has *settled* on, and the contents that the shared file has held. The shared file should hold
+//! the highest settled binary.
+
+use std::path::{Path, PathBuf};
+
+use aegis_updates_host_os::files::io_failure;
+use aegis_updates_host_os::{DigestCache, json_file, proc, run_blocking, since_boot_ms};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::NodeName;
+use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::plans::spec::Binary;
+use aegis_updates_node::shared_binary::{History, Sharer, highest};
+
+use super::{Follower, State};
+use crate::executor::latest::Latest;
+use crate::executor::{Executor, HostPaths};
+use crate::shared_binary::{Neighbor, servers};
+
+const HISTORY_FILE: &str = "shared-binary.json";
+
+/// The shared file and its nodes at one moment.
+pub(super) struct Survey {
+    /// The file's content.
+    pub file: Digest,
+    /// The nodes that use the file and belong to a cluster, including this one.
+    members: Vec<Neighbor>,
+    /// Their reports, in the same order. A daemon that does not respond has none.
+    pub sharers: Vec<(NodeName, Option<Sharer>)>,
+}
+
+impl Survey {
+    fn reports(&self) -> impl Iterator<Item = &Sharer> {
+        self.sharers.iter().flat_map(|(_, report)| report)
+    }
+
+    /// Returns the binaries that nodes are being updated or rolled back to.
+    pub(super) fn targets(&self) -> impl Iterator<Item = Digest> {
+        self.reports().filter_map(|it| it.updating_to)
+    }
+
+    /// Whether any of the nodes is in a plan.
+    pub(super) fn has_plan(&self) -> bool {
+        self.reports()
+            .any(|it| it.is_in_plan || it.updating_to.is_some())
+    }
+
+    /// Returns the binary that belongs in the file, and the first node that runs it.
+    pub(super) fn highest(&self) -> Option<(&Binary, &Neighbor)> {
+        let binary = highest(self.file, &self.sharers)?;
+        let runs_it = |it: &Sharer| it.history.settled.as_ref() == Some(binary);
+        let mut sharers = self.sharers.iter();
+        let index = sharers.position(|(_, it)| it.as_ref().is_some_and(runs_it))?;
+        Some((binary, self.members.get(index)?))
+    }
+
+    /// Whether it is this node's job to replace the file, or to report why it must not. That falls
+    /// to the first node that runs the highest binary, and to any that is being updated and has
+    /// settled on it.
+    pub(super) fn is_responsible(&self, node: &NodeName, own: &Sharer) -> bool {
+        let Some((binary, first)) = self.highest() else {
+            return false;
+        };
+        first.name == *node
+            || (own.updating_to.is_some() && own.history.settled.as_ref() == Some(binary))
+    }
+
+    /// Finds a trustworthy copy of a binary among this node's downloads and backups. A backup may
+    /// have been made from a private copy that the database's user had changed, so it counts only if
+    /// the shared file has held that binary.
+    pub(super) fn find_copy(&self, digest: Digest, paths: &HostPaths) -> Option<PathBuf> {
+        let was_held = self.reports().any(|it| it.history.held.contains(&digest));
+        let directories = [&paths.artifacts]
+            .into_iter()
+            .chain(was_held.then_some(&paths.backups));
+        directories
+            .map(|it| it.join(digest.to_string()))
+            .find(|path| path.exists())
+    }
+}
+
+impl Executor {
+    /// Updates and publishes this node's report, and reads the others. Returns `None` if the shared
+    /// file cannot be read.
+    pub(super) async fn survey(
+        &self,
+        follower: &Follower,
+        state: &mut State,
+        node: &NodeName,
+        latest: &Latest,
+    ) -> Result<Option<Survey>, DataError> {
+        let (path, digests) = (follower.path.clone(), self.digests.clone());
+        let Ok(file) = run_blocking(move || digests.hash_path(&path)).await else {
+            return Ok(None);
+        };
+        let history_path = self.ledger.sibling(HISTORY_FILE);
+        if state.stored.is_none() {
+            let version = self.link.version_of(file);
+            state.own.history = load_history(history_path.clone(), file, version).await?;
+            state.stored = Some(History::default());
+        }
+        let mut own = self.next_report(&state.own, node, file, latest);
+
+        let (path, digests) = (follower.path.clone(), self.digests.clone());
+        let (neighbors, node) = (follower.neighbors.clone(), node.clone());
+        let stored = state.stored.clone();
+        let exchange_reports = move || {
+            let mut members = neighbors();
+            let is_run_by_other = is_used_by_non_member(&path, file, &members, &digests);
+            members.retain(|it| it.is_member);
+            for member in members.iter().filter(|it| it.name == node) {
+                member.publish(own.clone())?;
+            }
+            let sharers = Vec::from_iter(members.iter().map(|it| (it.name.clone(), it.report())));
+            own.history.follow(file, is_run_by_other, &sharers);
+            if stored.as_ref() != Some(&own.history) {
+                json_file::write(&history_path, &own.history)?;
+            }
+            let survey = Survey {
+                file,
+                members,
+                sharers,
+            };
+            Ok((own, survey))
+        };
+        let (own, survey) = run_blocking(exchange_reports).await.map_err(io_failure)?;
+        state.stored = Some(own.history.clone());
+        state.own = own;
+        Ok(Some(survey))
+    }
+
+    /// Returns this node's `previous` report, brought up to date.
+    fn next_report(
+        &self,
+        previous: &Sharer,
+        node: &NodeName,
+        file: Digest,
+        latest: &Latest,
+    ) -> Sharer {
+        let mut own = previous.clone();
+        own.running = latest.running_digest();
+        own.updating_to = latest.updating_to();
+        own.is_in_plan = self.link.active_plan().is_some_and(|plan| !plan.is_drain);
+        own.access = self.process.shared_access().unwrap_or(own.access);
+        // The file may hold the binary that this node is about to leave. Record that first, or the
+        // content would later look like a binary that an operator had put there.
+        own.history
+            .follow(file, false, &[(node.clone(), Some(previous.clone()))]);
+        if let Some(digest) = latest.settled(since_boot_ms()) {
+            let version = latest.running().map(|it| it.version);
+            if let Some(version) = version.or_else(|| self.link.version_of(digest)) {
+                own.history.settle(Binary { version, digest });
+            }
+        }
+        own
+    }
+}
+
+/// Whether a database that no cluster manages runs the shared file's content, or may start from it
+/// next. The file must then never go back to an older version. Blocking.
+fn is_used_by_non_member(
+    path: &Path,
+    file: Digest,
+    neighbors: &[Neighbor],
+    digests: &DigestCache,
+) -> bool {
+    let servers = servers(path, neighbors);
+    let digest_of = |pid| digests.hash_file(&proc::open_executable(pid).ok()?).ok();
+    // A node that has left its cluster counts even while it is stopped.
+    let has_left_on_file =
+        |it: &Neighbor| !it.is_member && digests.hash_path(&it.install_path).ok() == Some(file);
+    neighbors.iter().any(has_left_on_file)
+        || servers
+            .iter()
+            .any(|it| it.node.is_none() && digest_of(it.pid) == Some(file))
+}
+
+/// Reads the history, or starts one for a shared file with this digest and version.
+async fn load_history(
+    path: PathBuf,
+    file: Digest,
+    version: Option<String>,
+) -> Result<History, DataError> {
+    match run_blocking(move || json_file::read(&path)).await {
+        Ok(Some(history)) => return Ok(history),
+        // An unreadable history may record a newer binary, so it is not replaced. This daemon then
+        // publishes no report, and no other daemon changes the file.
+        Err(error) => return Err(io_failure(error)),
+        Ok(None) => {}
+    }
+    let mut history = History::default();
+    history.followed = version.map(|version| Binary {
+        version,
+        digest: file,
+    });
+    Ok(history)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn history_starts_over_only_if_its_file_is_missing() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join(HISTORY_FILE);
+        let load = || load_history(path.clone(), Digest::of(b"db"), Some("1.0.0".to_owned()));
+        assert_eq!(load().await.unwrap().followed.unwrap().version, "1.0.0");
+        json_file::write(&path, &History::default()).unwrap();
+        assert_eq!(load().await.unwrap(), History::default());
+        fs::write(&path, "{").unwrap();
+        assert!(load().await.is_err());
+        fs::remove_file(&path).unwrap();
+        fs::create_dir(&path).unwrap();
+        assert!(load().await.is_err());
+    }
+}
