@@ -1,4 +1,8 @@
 //! Describes the copies of a node's data directory that its host keeps.
+//!
+//! The host copies the files while the database is stopped for a restart, so that a rollback or an
+//! operator can restore them. A *model* is a kind of data, such as `sql`, whose files can be
+//! restored alone.
 
 use std::collections::BTreeMap;
 
@@ -11,9 +15,13 @@ use crate::base::digest::Digest;
 /// How long a copy is kept after its plan has ended.
 pub const COPY_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// The copies that hold the only instance of some data or were the source of a restore. One without
-/// a time holds a loss that no operator accepted, and never expires. The time itself decides nothing,
-/// because the clock may jump.
+/// The copies that a later restart must not delete to make way for its own, because they hold the
+/// only instance of some data or were the source of a restore.
+///
+/// | Value | Meaning |
+/// |---|---|
+/// | `Some(unix_ms)` | The copy expires normally. The time is when it was retained, and decides nothing, because the clock may jump |
+/// | `None` | The copy holds records whose loss no operator has accepted, so it never expires |
 pub type Retained = BTreeMap<CopyId, Option<u64>>;
 
 /// Why a copy was made, which determines how it is used and when it expires.
@@ -43,7 +51,8 @@ pub struct CopyInfo {
 }
 
 impl CopyInfo {
-    /// Sorts copies from the oldest to the newest. Numbers do not depend on the host's clock.
+    /// Returns a key that sorts copies from the oldest to the newest. The sequence number in the ID
+    /// comes first, because it does not depend on the host's clock.
     pub fn age_order(&self) -> (Option<u64>, u64) {
         (self.id.number(), self.created_unix_ms)
     }
@@ -51,7 +60,9 @@ impl CopyInfo {
 
 /// Returns the newest copy of this kind that `binary` wrote.
 pub fn newest(copies: &[CopyInfo], kind: CopyKind, binary: Digest) -> Option<&CopyId> {
-    let copies = copies.iter();
-    let own = copies.filter(|copy| copy.kind == kind && copy.binary == Some(binary));
-    Some(&own.max_by_key(|copy| copy.age_order())?.id)
+    copies
+        .iter()
+        .filter(|copy| copy.kind == kind && copy.binary == Some(binary))
+        .max_by_key(|copy| copy.age_order())
+        .map(|copy| &copy.id)
 }

@@ -1,5 +1,7 @@
-//! The reasons why a fact about the data could not be established, or a file operation failed. None
-//! of them says anything about the data itself.
+//! The errors of the data checks, which count, copy and restore a database's data around a restart.
+//!
+//! An error means that a fact could not be established, or that a file operation failed. It is
+//! never evidence that data is lost or intact. A *model* is a kind of data, such as `sql`.
 
 use serde::{Deserialize, Serialize};
 
@@ -30,13 +32,17 @@ pub enum DataError {
     NoRoom { needed_bytes: u64, free_bytes: u64 },
     #[error("{detail}")]
     DiskFull { detail: String },
+    /// There is too little memory to run a second database on a copy of the data.
     #[error("it needs {} MiB of memory and {} MiB are available", .needed_bytes >> 20, .free_bytes >> 20)]
     NoMemory { needed_bytes: u64, free_bytes: u64 },
     /// This host lacks a permission, a tool or a file.
     #[error("{detail}")]
     Unavailable { detail: String },
+    /// No consistent copy could be made of the running database's files.
     #[error("the files of {model} kept changing while they were copied")]
     Torn { model: String },
+    /// The live database has records of this model, but the same binary finds none in a copy of its
+    /// files. The host may be copying the wrong directory, or the records are not saved.
     #[error("the running binary reads no {model} from a copy of its own files")]
     Blind { model: String },
     #[error(
@@ -48,7 +54,11 @@ pub enum DataError {
     Failed { detail: String },
 }
 
-/// Why the records do not allow a transition. It shows a bug in its caller.
+/// A step of the data checks was called in a state that does not allow it. This is a bug in the
+/// caller.
+///
+/// The last four variants concern the secrets, which the database holds only in memory. The host
+/// exports them from one process and imports them into the next (see `carry`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WrongState {
     #[error("no restart is in progress")]
@@ -71,14 +81,15 @@ pub enum WrongState {
 
 impl From<WrongState> for DataError {
     fn from(state: WrongState) -> Self {
-        // A retry could hide the bug from the simulation.
+        // Tests must panic here. An ordinary error would be retried, which could hide the bug.
         debug_assert!(false, "{state}");
         Self::failed(format!("internal error: {state}"))
     }
 }
 
 impl DataError {
-    /// Whether the same attempt may succeed later without a change to the host's setup.
+    /// Whether the error may be temporary: the same attempt may succeed later without a change to
+    /// the host's setup.
     pub const fn may_pass(&self) -> bool {
         !matches!(
             self,
@@ -91,7 +102,8 @@ impl DataError {
         )
     }
 
-    /// Whether the attempt did not reach its end, as opposed to being refused by the database.
+    /// Whether the attempt was cut short by a temporary error. A `BadResponse` is not an
+    /// interruption, because the database has processed the request and refused it.
     pub const fn is_interruption(&self) -> bool {
         self.may_pass() && !matches!(self, Self::BadResponse { .. })
     }
@@ -104,7 +116,8 @@ impl DataError {
         matches!(self, Self::NoRoom { .. } | Self::DiskFull { .. })
     }
 
-    /// The vault can be neither read nor written until an operator unseals it.
+    /// Returns the error for a sealed vault, whose secrets can be neither read nor written until an
+    /// operator unseals it.
     pub fn sealed() -> Self {
         let detail = "the vault is sealed".to_owned();
         Self::BadResponse { detail }

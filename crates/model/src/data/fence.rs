@@ -1,24 +1,33 @@
-//! Identifies a period in which clients are shut out, and states how long they wait.
+//! Identifies a *fence*, a period in which a host keeps all clients from its database, and computes
+//! how long they wait.
+//!
+//! The host raises a fence for a restart, so that nothing writes while the data is copied and
+//! checked. Its firewall drops each new connection's SYN packet. The client's kernel repeats the
+//! SYN at growing intervals, so the client connects at the first repeat after the fence ends.
 
 use serde::{Deserialize, Serialize};
 
 use crate::base::duration::Millis;
 
-/// How long clients wait in all. It is the timeout of Aegis's own clients.
+/// How long a fence makes clients wait before it refuses them. It is the timeout of Aegis's own
+/// clients.
 pub const CLIENT_WAIT: Millis = Millis::seconds(30);
-/// The last time at which both of `SYN_SCHEDULES` repeat a SYN.
+/// The longest restart that needs no warning. It is the last time at which both `SYN_SCHEDULES`
+/// repeat a SYN, and after it clients may wait much longer than the restart takes.
 pub(crate) const SHORT_WAIT: Millis = Millis::seconds(7);
-/// After a longer restart, a client's next SYN can come later than `CLIENT_WAIT`.
+/// The longest restart that no client times out on. After a longer one, the next SYN can come later
+/// than `CLIENT_WAIT`.
 pub(crate) const LAST_RETRY: Millis = Millis::seconds(15);
 
 /// The seconds after which Linux repeats a SYN: with the default `tcp_syn_linear_timeouts` of Linux
 /// 6.5 and later, and without linear timeouts.
 const SYN_SCHEDULES: [&[u64]; 2] = [&[1, 2, 3, 4, 5, 7, 11, 19, 35], &[1, 3, 7, 15, 31]];
 
-/// Returns the longest wait of a client whose node is closed for `closed`, in whole seconds.
+/// Returns how long a client may have to wait for a fence that lasts for `closed`, in whole
+/// seconds.
 ///
-/// A client waits until its first SYN after that time. The host cannot know the client's kernel, so
-/// the later schedule counts. After `CLIENT_WAIT`, a SYN is refused, which also ends the wait.
+/// The host cannot know the client's kernel, so the schedule with the later SYN counts. After
+/// `CLIENT_WAIT`, a SYN is refused, which also ends the wait.
 pub fn longest_wait(closed: Millis) -> Millis {
     let closed = closed.min(CLIENT_WAIT);
     let next_syn = |schedule: &[u64]| {
@@ -30,27 +39,32 @@ pub fn longest_wait(closed: Millis) -> Millis {
     Millis::seconds(seconds.unwrap_or_default() + 1)
 }
 
-/// Identifies one unbroken period in which the host refused every client of its database. If two
-/// moments have the same fence, no client wrote in between.
+/// Identifies one unbroken period in which the host kept every client out. The host stores it with
+/// each count and copy. If two moments have the same fence, nothing wrote in between.
+///
+/// The text is `HOLD` or `HOLD+N`. `HOLD` identifies the period. The systemd unit's own `ExecStop=`
+/// command may be let through the fence, and `N` is the number of packets that it has sent. If it
+/// sends any, it may have written, so the fence becomes a different one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence(pub String);
 
 impl Fence {
-    /// Precedes the number of packets that the unit's own commands have sent through the fence.
+    /// Separates `HOLD` from `N`.
     pub const ADMITTED: char = '+';
 
-    /// Returns the part that stays the same if only the unit's own commands break the fence.
+    /// Returns the `HOLD` part, which stays the same if only `ExecStop=` has reached the database.
     pub fn hold(&self) -> &str {
         self.0.split(Self::ADMITTED).next().unwrap_or_default()
     }
 }
 
-/// Whether clients have been shut out from the time of one fence to that of the other.
+/// Whether nothing can have written between two moments. `None` is a moment without a fence.
 pub fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then == now
 }
 
-/// Like `is_unbroken`, but also true if the unit's `ExecStop=` has connected, which excuses no loss.
+/// Whether clients were kept out between two moments, even if `ExecStop=` has reached the database.
+/// A stop command is not expected to delete records, so a lower count is still a loss.
 pub fn is_same_hold(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then.map(Fence::hold) == now.map(Fence::hold)
 }

@@ -1,8 +1,13 @@
-//! Fingerprints of records, which show whether two binaries read the same IDs and values.
+//! Fingerprints of records, which show whether two database binaries read the same IDs and values
+//! from the same files.
 //!
 //! Aegis parses floats inexactly, so each start may change their last digit. Rounding them before
-//! hashing would fail for the few that lie near a boundary. They are therefore left out of the hash
-//! and added to a weighted sum, which is compared with a tolerance.
+//! hashing would fail for the few that are near a rounding boundary. A fingerprint therefore has
+//! two parts: an exact hash of everything else, and a weighted sum of the floats, which is compared
+//! with a tolerance.
+//!
+//! The sum adds the floats' bit patterns as integers. Neighboring floats have neighboring patterns,
+//! so a small drift moves the sum by a small, bounded amount.
 
 use std::collections::BTreeMap;
 
@@ -11,20 +16,26 @@ use serde_json::Value;
 
 use crate::base::digest::Digest;
 
-/// A prime far from any power of two, so that a change to a float's exponent moves the sum far.
+/// The floats are summed modulo this prime. It is far from any power of two, so that a change to a
+/// float's exponent moves the sum far.
 const MODULUS: u64 = 0x9e37_79b9_7f4a_7c55;
-/// How far one float may drift, in units in the last place.
+/// How far one float may drift, in steps from one representable value to the next.
 const DRIFT_MAX: u64 = 16;
+/// The multiplier of the pseudo-random sequence from which the floats get their weights.
+const WEIGHT_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The fingerprints of a model's tables or collections. `None` is a part that cannot be compared.
+/// The fingerprints of one kind of data, by table or collection. `None` marks one that cannot be
+/// compared.
 pub type Content = BTreeMap<String, Option<Fingerprint>>;
 
 /// Identifies a set of records, regardless of their order and that of their fields.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint {
-    /// The sum of the records' hashes.
+    /// The sum of the records' 256-bit hashes, word by word. A sum does not depend on their order.
     hashes: [u64; 4],
+    /// The weighted sum of the floats' bit patterns, modulo `MODULUS`.
     floats: u64,
+    /// How far `floats` moves if every float drifts by `DRIFT_MAX`.
     tolerance: u64,
 }
 
@@ -39,21 +50,27 @@ impl Fingerprint {
 
     /// Adds the record that consists of these fields.
     pub fn add<'a>(&mut self, fields: impl IntoIterator<Item = &'a Value>) {
-        let (mut bytes, mut floats) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut floats = Vec::new();
         for field in fields {
             encode(field, &mut bytes, &mut floats);
         }
         let digest = Digest::of(&bytes);
-        let mut seed = 0;
-        for (sum, word) in self.hashes.iter_mut().zip(digest.as_bytes().chunks(8)) {
-            seed = word
-                .iter()
-                .fold(0, |word, byte| word << 8 | u64::from(*byte));
-            *sum = sum.wrapping_add(seed);
+        let (words, _) = digest.as_bytes().as_chunks::<8>();
+        let hash: [u64; 4] = std::array::from_fn(|index| u64::from_be_bytes(words[index]));
+        for (sum, word) in self.hashes.iter_mut().zip(hash) {
+            *sum = sum.wrapping_add(word);
         }
-        // The weight depends on the record and the position, so a float cannot move unnoticed.
-        for bits in floats {
-            seed = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+        self.add_floats(&floats, hash[3]);
+    }
+
+    /// Adds the bit patterns of one record's floats. `seed` comes from the record's hash.
+    ///
+    /// Each float gets a pseudo-random weight from 1 to 256, which depends on the record and on the
+    /// float's position. In a plain sum, floats could swap places unnoticed.
+    fn add_floats(&mut self, floats: &[u64], mut seed: u64) {
+        for &bits in floats {
+            seed = seed.wrapping_mul(WEIGHT_MULTIPLIER).wrapping_add(1);
             let weight = (seed >> 56) + 1;
             let sum = u128::from(self.floats) + u128::from(bits) * u128::from(weight);
             self.floats = (sum % u128::from(MODULUS)) as u64;
@@ -63,12 +80,14 @@ impl Fingerprint {
 
     /// Whether the records are equal, apart from the last digit of their floats.
     pub fn matches(&self, other: &Self) -> bool {
+        // The sums wrap around at `MODULUS`, so the shorter of the two distances counts.
         let distance = self.floats.abs_diff(other.floats);
         self.hashes == other.hashes && distance.min(MODULUS - distance) <= self.tolerance
     }
 }
 
-/// Appends an unambiguous encoding of `value`. Of a float, it includes only the sign.
+/// Appends an unambiguous encoding of `value` to `bytes`. A float contributes only its sign there,
+/// and the bit pattern of its magnitude goes to `floats`.
 fn encode(value: &Value, bytes: &mut Vec<u8>, floats: &mut Vec<u64>) {
     let text = |tag: u8, text: &str, bytes: &mut Vec<u8>| {
         bytes.push(tag);

@@ -1,4 +1,19 @@
-//! The values that the data checks exchange and report. Nothing here decides anything or performs I/O.
+//! The values that the data checks exchange and report. Nothing here performs I/O.
+//!
+//! The *data checks* keep a restart from losing the database's data. A host counts the records,
+//! tries the new binary on a copy, copies the files, and counts again after the restart. The `node`
+//! crate makes the decisions, and the `host` crate carries them out.
+//!
+//! | Module | Contents |
+//! |---|---|
+//! | `task`, `start` | The request to check a restart, and the permission that results |
+//! | `reading`, `fingerprint` | Record counts and hashes, by *model*: a kind of data such as `sql` |
+//! | `layout`, `other_files` | How the models are stored, and the files that belong to none |
+//! | `trial`, `timing` | Runs of binaries on a scratch copy, and the times that they measure |
+//! | `copy` | The saved copies of the data directory |
+//! | `carry` | The export and import of what a restart forgets, such as secrets |
+//! | `fence`, `shut_out` | The period in which clients are kept out, and why it may be prolonged |
+//! | `reasons`, `error`, `status` | Refusals, findings, errors and losses, as an operator sees them |
 
 pub mod carry;
 pub mod copy;

@@ -1,4 +1,8 @@
-//! The reasons why a fence outlasts a failed restart.
+//! The reasons why a host still keeps clients from its database after a restart has failed.
+//!
+//! During a restart, firewall rules (the *fence*) keep clients out, so that a rollback loses no
+//! write. A host has *given up* when it makes no further attempt at that restart. It then removes
+//! the fence, unless one of these reasons applies. `aegis-updates status` shows the message.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,9 @@
-//! The permission to start a binary, and the restores that come first.
+//! The result of data checks that allow a restart: the binary may start, after certain files are
+//! restored.
+//!
+//! The *target* is the binary to start. A *copy* is a saved state of the data directory, and a
+//! *model* is a kind of data, such as `sql`. A rollback restores a model from a copy if the target
+//! cannot read its live files. A *trial* finds that out, by running the target on scratch files.
 
 use std::collections::BTreeSet;
 
@@ -14,41 +19,50 @@ use super::reasons::Finding;
 pub struct Start {
     /// The restores to run, in order.
     pub restores: Vec<Restore>,
-    /// The only restore is that of a `--back-up-data` copy, so the data is not compared afterwards.
+    /// The only restore is that of a `--back-up-data` copy. It deliberately discards all later
+    /// writes, so the data is not compared after the start.
     #[serde(rename = "restores_whole_directory")]
     pub restores_backup: bool,
-    /// The models in memory that the target was seen to keep. `None` without a trial.
+    /// The models that a restart is assumed to lose, but that the target kept in its trial. `None`
+    /// without a trial.
     pub survivors: Option<BTreeSet<String>>,
-    /// What the target of a rollback read in its trial, without the models that it could not.
+    /// The record counts of a rollback's target in its trial, without the models that it could not
+    /// read.
     #[serde(default)]
     pub readable: Option<Reading>,
-    /// The entries that no model explains and that need no further trial.
+    /// The top-level names in the data directory that belong to no model, and that a trial has
+    /// already found safe for this change of binary. See `other_files`.
     #[serde(skip)]
     pub cleared_entries: BTreeSet<String>,
+    /// What the checks have to tell the operator.
     pub findings: Vec<Finding>,
 }
 
+/// Replaces live files with those of a copy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Restore {
     pub copy: CopyId,
-    /// `None` restores every file.
+    /// The models to restore, or `None` for every file. A name that starts with `PATH_PREFIX` is
+    /// not a model, but a top-level path in the data directory.
     pub models: Option<BTreeSet<String>>,
     /// What the target reads from the copy, if a trial has shown that.
     pub expected: Option<Reading>,
 }
 
 impl Start {
-    /// Returns the copy to whose state single models return.
+    /// Returns the copy from which single models get their earlier data back, if there is one.
+    ///
+    /// A converted copy does not count, because it holds the current data in an older format.
     pub fn restored_copy(&self) -> Option<&CopyId> {
-        let has_model = |restore: &&Restore| {
-            let mut models = restore.models.iter().flatten();
-            models.any(|it| !it.starts_with(PATH_PREFIX))
-        };
-        let mut copies = self.restores.iter().filter(has_model).map(|it| &it.copy);
-        copies.find(|copy| !copy.is_converted())
+        let restore = self
+            .restores
+            .iter()
+            .find(|it| it.names_a_model() && !it.copy.is_converted())?;
+        Some(&restore.copy)
     }
 
-    /// Whether every file returns to the copy that this restart made of the verified data.
+    /// Whether every file returns to the *origin*: the copy that was made before the update's first
+    /// attempt, of the last verified data.
     pub fn returns_to_origin(&self) -> bool {
         !self.restores_backup && self.restores.iter().any(|it| it.models.is_none())
     }
@@ -78,5 +92,11 @@ impl Restore {
             models: None,
             expected: None,
         }
+    }
+
+    /// Whether this restores selected models, as opposed to every file or only selected paths.
+    fn names_a_model(&self) -> bool {
+        let mut names = self.models.iter().flatten();
+        names.any(|name| !name.starts_with(PATH_PREFIX))
     }
 }

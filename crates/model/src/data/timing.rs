@@ -1,164 +1,62 @@
-//! The times that a rehearsal measures, and the forecast of a restart that follows from them.
+//! Forecasts how long a restart and its rollback take, from the times that a rehearsal has
+//! measured.
+//!
+//! A *rehearsal* tries the restart on a copy of the data while the node still serves. In the real
+//! restart, clients wait while the host counts the records, stops the database, copies its files,
+//! starts it, imports its secrets and counts again. `vault` estimates the time of that import.
+
+mod vault;
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::vault::{VaultSize, extrapolate_writes};
+
 /// How long the parts of a restart took on a copy of the data.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartTimes {
     pub stop: Duration,
+    /// Copying the data directory.
     pub copy: Duration,
     pub start: Duration,
-    /// The export and the import of the secrets.
+    /// Exporting and importing the secrets, which the database forgets at a restart.
     pub secrets: Duration,
-    /// The count after the start.
+    /// Counting the records after the start.
     pub count: Duration,
-    /// Reading the records for their digests, which a restart does only in a conversion.
+    /// Reading every record in order to hash it. A real restart does this only if it converts data
+    /// for an older binary.
     #[serde(default)]
     pub digests: Duration,
 }
 
 impl RestartTimes {
-    /// Returns how long clients wait. The health probes take `probing`, and run beside the checks.
+    /// Returns how long clients wait for the restart. `before_stop` is the work between shutting
+    /// them out and the stop. `probing` is the time of the health probes, which run in parallel
+    /// with the import and the count.
     pub fn client_wait(&self, before_stop: Duration, probing: Duration) -> Duration {
         let verification = probing.max(self.secrets + self.count);
         before_stop + self.stop + self.copy + self.start + verification
     }
 
-    /// Returns how much longer a rollback takes than this restart. `old_restart` is the time to stop
-    /// the new binary and start the old one.
+    /// Returns how much longer a rollback takes than this restart. `old_restart` is the time to
+    /// stop the new binary and start the old one. `converts` is true if the old binary needs the
+    /// data converted.
     pub fn rollback_surplus(&self, old_restart: Duration, converts: bool) -> Duration {
         let slower_start = old_restart.saturating_sub(self.stop + self.start);
         if !converts {
             return slower_start;
         }
-        // A conversion exports the records, and then reads them back in a trial.
-        let trial = self.copy + self.start + self.count + self.digests;
-        slower_start + self.digests + trial
+        // A conversion exports every record, and then has the old binary read them back from a copy.
+        let export = self.digests;
+        let read_back = self.copy + self.start + self.count + self.digests;
+        slower_start + export + read_back
     }
-}
-
-/// What Aegis stores beside each secret, in bytes of a value that would take the same space.
-const RECORD_BYTES: u64 = 100;
-/// The vault's file has each encrypted byte as a JSON number and a comma.
-const STORED_BYTES_PER_BYTE: f64 = 3.57;
-/// A sample may be wrong about the total by this much, or by a tenth of it.
-const SAMPLE_ERROR_BYTES: u64 = 1 << 20;
-/// The writes of values from this size are timed separately.
-const LARGE_VALUE_BYTES: u64 = 64 << 10;
-
-/// Describes the live vault. The secrets themselves never reach a trial.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct VaultSize {
-    pub secrets: u64,
-    /// The sizes of some of the values. Empty if they cannot be read.
-    pub sample: Vec<u64>,
-    pub file_bytes: Option<u64>,
-}
-
-impl VaultSize {
-    /// Returns the total size of the values, including their old versions.
-    fn value_bytes(&self) -> Option<u64> {
-        let with_records = (self.file_bytes? as f64 / STORED_BYTES_PER_BYTE).round() as u64;
-        Some(with_records.saturating_sub(self.secrets * RECORD_BYTES))
-    }
-
-    /// Whether the sample contradicts the file's size. It then has too few or too many of the large
-    /// secrets, or the file has old versions. The import's time grows with the square of the number of
-    /// large secrets, so the total cannot replace their sizes.
-    pub fn is_sample_misleading(&self) -> bool {
-        let sampled_bytes = self.sample.iter().sum::<u64>() * self.secrets;
-        let implied = sampled_bytes.checked_div(self.sample.len() as u64);
-        implied
-            .zip(self.value_bytes())
-            .is_some_and(|(implied, total)| {
-                implied.abs_diff(total) > SAMPLE_ERROR_BYTES.max(total / 10)
-            })
-    }
-
-    /// Returns the sizes of the small values, and then those of the large ones. A trial times each
-    /// group, because writes to a small vault say little about one that is a hundred times larger.
-    pub fn import_groups(&self) -> [Vec<u64>; 2] {
-        let sizes = self.value_sizes().into_iter();
-        sizes.partition(|size| *size < LARGE_VALUE_BYTES).into()
-    }
-
-    /// Estimates the size of each value, in the order of the import.
-    ///
-    /// The sample gives their distribution, and the file their total. What a partial sample does not
-    /// explain is a few large secrets, which are imported last, or old versions, which are not
-    /// imported. It therefore counts only for the last write.
-    pub(crate) fn value_sizes(&self) -> Vec<u64> {
-        let is_partial = (self.sample.len() as u64) < self.secrets;
-        let total = self.value_bytes().filter(|_| is_partial);
-        let mut sample = self.sample.clone();
-        sample.sort_unstable();
-        let mut remaining = total.unwrap_or(u64::MAX);
-        let mut sizes = Vec::new();
-        for index in 0..self.secrets {
-            let rank = index * sample.len() as u64 / self.secrets;
-            let size = match sample.get(rank as usize) {
-                Some(size) => remaining.min(*size),
-                None => total.unwrap_or(0) / self.secrets,
-            };
-            remaining -= size;
-            sizes.push(size);
-        }
-        if let Some(last) = sizes.last_mut().filter(|_| total.is_some()) {
-            *last += remaining;
-        }
-        sizes
-    }
-}
-
-/// Returns the time to write values of these `sizes`, given the times of the first writes.
-///
-/// Each write rewrites the whole vault, so its time grows linearly with the vault's size. The line
-/// goes through the medians of the sample's two halves, so that one stall is not multiplied.
-pub fn extrapolate_writes(sample: &[Duration], sizes: &[u64]) -> Duration {
-    if sample.len() >= sizes.len() {
-        return sample.iter().sum();
-    }
-    if sample.len() < 2 {
-        return median(sample).mul_f64(sizes.len() as f64);
-    }
-    let vault_sizes = Vec::from_iter(sizes.iter().scan(0_u64, |stored, size| {
-        *stored += size + RECORD_BYTES;
-        Some(*stored as f64)
-    }));
-    let (earlier, later) = sample.split_at(sample.len() / 2);
-    let earlier_size = vault_sizes[earlier.len() / 2];
-    let later_size = vault_sizes[earlier.len() + later.len() / 2];
-    let growth = median(later).saturating_sub(median(earlier));
-    let seconds_per_byte = growth.as_secs_f64() / (later_size - earlier_size);
-    let earlier_seconds = median(earlier).as_secs_f64();
-    let write = |size: &f64| earlier_seconds + seconds_per_byte * (size - earlier_size);
-    Duration::try_from_secs_f64(vault_sizes.iter().map(write).sum()).unwrap_or_default()
-}
-
-fn median(times: &[Duration]) -> Duration {
-    let mut times = times.to_vec();
-    times.sort();
-    times.get(times.len() / 2).copied().unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn extrapolation_follows_the_growth_and_ignores_a_stall() {
-        for growth_us in [0, 40] {
-            let write = |index: u64| Duration::from_micros(500 + growth_us * index);
-            let actual: Duration = (0..2_000).map(write).sum();
-            let mut sample: Vec<_> = (0..200).map(write).collect();
-            sample[170] += Duration::from_secs(1);
-            let ratio = extrapolate_writes(&sample, &[40; 2_000]).div_duration_f64(actual);
-            assert!((0.98..1.02).contains(&ratio), "{growth_us}: {ratio}");
-        }
-    }
 
     #[test]
     fn rollback_adds_a_slower_start_and_a_conversion() {
@@ -174,79 +72,5 @@ mod tests {
         assert_eq!(times.rollback_surplus(seconds(2), false), seconds(0));
         assert_eq!(times.rollback_surplus(seconds(10), false), seconds(6));
         assert_eq!(times.rollback_surplus(seconds(4), true), seconds(19));
-    }
-
-    #[test]
-    fn single_write_stands_for_all() {
-        let write = Duration::from_secs(3);
-        assert_eq!(extrapolate_writes(&[write], &[40; 10]), write * 10);
-    }
-
-    #[test]
-    fn extrapolation_includes_large_values_after_the_sample() {
-        let sizes: Vec<u64> = [[40; 100], [50_000; 100]].concat();
-        let writes = Vec::from_iter(sizes.iter().scan(0_u64, |stored, size| {
-            *stored += size + RECORD_BYTES;
-            Some(Duration::from_nanos(500_000 + *stored * 20))
-        }));
-        let actual: Duration = writes.iter().sum();
-        let ratio = extrapolate_writes(&writes[..50], &sizes).div_duration_f64(actual);
-        assert!((0.98..1.02).contains(&ratio), "{ratio}");
-    }
-
-    #[test]
-    fn sizes_add_up_to_the_file_whatever_the_sample_has() {
-        let value_bytes = 500 * 40 + 220_000;
-        let stored = (value_bytes + 501 * RECORD_BYTES) as f64 * STORED_BYTES_PER_BYTE;
-        let with_large = [vec![220_000], vec![40; 63]].concat();
-        for (sample, typical) in [(vec![40; 64], 40), (with_large, 40), (Vec::new(), 479)] {
-            let vault = VaultSize {
-                secrets: 501,
-                sample,
-                file_bytes: Some(stored as u64),
-            };
-            let sizes = vault.value_sizes();
-            assert_eq!((sizes.len(), sizes[490]), (501, typical));
-            assert_eq!(sizes.iter().sum::<u64>(), value_bytes);
-        }
-    }
-
-    /// Returns a vault of 1,200 small secrets and 22 large ones, with a sample of these numbers of each.
-    fn mixed_vault(small: usize, large: usize) -> VaultSize {
-        let stored = 1_200 * 40 + 22 * 1_600_000 + 1_222 * RECORD_BYTES;
-        VaultSize {
-            secrets: 1_222,
-            sample: [vec![1_600_000; large], vec![40; small]].concat(),
-            file_bytes: Some((stored as f64 * STORED_BYTES_PER_BYTE) as u64),
-        }
-    }
-
-    #[test]
-    fn sample_with_the_wrong_share_of_large_secrets_is_misleading() {
-        for large in 0..3 {
-            assert!(mixed_vault(62 - large, large).is_sample_misleading());
-        }
-        assert!(!mixed_vault(1_200, 22).is_sample_misleading());
-        assert!(!mixed_vault(0, 0).is_sample_misleading());
-    }
-
-    #[test]
-    fn complete_sample_gives_each_large_secret_and_no_old_version() {
-        let mut vault = mixed_vault(1_200, 22);
-        vault.file_bytes = vault.file_bytes.map(|bytes| bytes * 3);
-        assert_eq!(
-            vault.import_groups(),
-            [vec![40; 1_200], vec![1_600_000; 22]]
-        );
-    }
-
-    #[test]
-    fn sizes_follow_the_sample_without_a_file() {
-        let vault = VaultSize {
-            secrets: 4,
-            sample: vec![900, 10],
-            file_bytes: None,
-        };
-        assert_eq!(vault.value_sizes(), [10, 10, 900, 900]);
     }
 }

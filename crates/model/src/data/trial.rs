@@ -1,4 +1,8 @@
-//! The jobs that a host runs on a scratch copy of the data, and their results.
+//! Describes trials and their results.
+//!
+//! A *trial* starts database binaries in a sandbox, one after the other, on a scratch copy of a
+//! node's data, and counts the records that each one reads. It shows what an update or a rollback
+//! would lose, without touching the real files. A *model* is a kind of data, such as `sql`.
 
 use std::collections::BTreeSet;
 
@@ -10,47 +14,55 @@ use super::reading::Reading;
 use super::timing::RestartTimes;
 use crate::base::digest::Digest;
 
+/// The files from which the scratch copy is made.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Files {
+    /// The data directory as it is now.
     Live,
+    /// A copy that the host saved at an earlier restart.
     Copy(CopyId),
 }
 
-/// A run of binaries, one after the other, on one scratch copy of some files.
+/// The request for a trial. Each binary gets the files as the previous one has left them.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Trial {
     pub files: Files,
     pub binaries: Vec<Digest>,
-    /// The models whose content the first two binaries also hash.
+    /// The models whose records are also hashed, for the first two binaries, to compare their
+    /// values.
     pub digests: BTreeSet<String>,
-    /// The last binary is stopped cleanly, like the others.
+    /// The last binary is stopped cleanly like the others, so that the trial shows what it saves.
     pub stops_last: bool,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialOutcome {
-    /// What each binary read, up to and including the first that failed. The error is worded to
-    /// follow "the database".
+    /// What each binary read, up to and including the first that failed. An error is a phrase that
+    /// completes "the database …".
     pub steps: Vec<Result<Reading, String>>,
-    /// The models whose files changed during every attempt to copy them.
+    /// The models whose files changed during every attempt to copy them, so that their scratch copy
+    /// may be inconsistent.
     pub torn: BTreeSet<String>,
-    /// The files that no model explains, after each clean stop.
+    /// For each clean stop, a listing of the files that belong to no model.
     #[serde(default)]
     pub stops: Vec<OtherFiles>,
+    /// How long the parts of a restart took, if the trial was asked to time them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub times: Option<RestartTimes>,
-    /// The last output of the binary that failed. The host removes it before any decision.
+    /// The last output of the binary that failed. It may contain private data, so the host removes
+    /// it before it passes the outcome on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log: Vec<String>,
 }
 
-/// The export of one model into a copy of its own.
+/// The request to export one model into a new copy, in a form that an older binary reads.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversion {
     pub model: String,
     pub copy: CopyId,
 }
 
+/// The result of a `Conversion`.
 #[derive(Debug, Clone)]
 pub struct Converted {
     pub copy: CopyId,
@@ -68,6 +80,7 @@ impl Trial {
         }
     }
 
+    /// Returns a trial that stops every binary cleanly, including the last.
     pub fn with_stops(files: &Files, binaries: &[Digest]) -> Self {
         Self {
             stops_last: true,
@@ -80,7 +93,7 @@ impl Trial {
 pub type Read<'a> = Result<&'a Reading, &'a str>;
 
 impl TrialOutcome {
-    /// Returns what each binary read, in the order of `Trial::binaries`.
+    /// Returns what each of the first `N` binaries read, in the order of `Trial::binaries`.
     pub fn readings<const N: usize>(&self) -> [Read<'_>; N] {
         std::array::from_fn(|index| match self.steps.get(index) {
             Some(step) => step.as_ref().map_err(String::as_str),
@@ -88,7 +101,7 @@ impl TrialOutcome {
         })
     }
 
-    /// Returns what the binary of a trial with one binary read.
+    /// Returns what the first binary read, for a trial that has only one.
     pub fn reading(&self) -> Read<'_> {
         let [only] = self.readings();
         only

@@ -1,36 +1,43 @@
-//! Measures a file of an unknown format. The measure ignores the order of records, because a
-//! database that saves a hash map writes equal data as different bytes.
+//! Summarizes the content of a database file whose format the host does not know. The data checks
+//! compare two summaries to see whether the file's data has changed, or has been wiped out.
+//!
+//! A plain hash would not work, because a database that saves a hash map writes the same data in a
+//! different order each time. The summary therefore uses counts and sums, which do not depend on
+//! the order.
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use crate::base::digest::Digest;
 
 /// A file up to this size may be only a header, a timestamp or a compressed empty list.
 const HEADER_BYTES_MAX: u64 = 48;
-/// A new layout or a compaction may shrink a file by up to this factor.
+/// A new format or a compaction may shrink a file by up to this factor without losing data.
 const LAYOUT_FACTOR: u64 = 4;
-/// A better codec may shrink a file by up to this factor, although it starts as before.
+/// The same for better compression of a binary file whose format otherwise looks unchanged.
 const CODEC_FACTOR: u64 = 10;
 
+/// A file's size, and the summary of its data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Content {
     bytes: u64,
     pub(super) measure: Measure,
 }
 
-/// Equal measures are taken for equal data.
+/// The summary of a file's data. Two files with equal measures are assumed to hold the same data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Measure {
-    /// No bytes, only zeros, or JSON without a value apart from its header.
+    /// No bytes, only zeros, or JSON that has nothing but a header.
     Empty,
-    /// `fields` are the outermost object's own values, such as a version or the time of the save.
-    /// `values` and `checksum` cover all others.
+    /// `fields` counts the scalars directly in the outermost object. They are not hashed, because
+    /// one may be the time of the save. `values` counts the nested scalars, and `checksum` sums
+    /// their hashes.
     Json {
         fields: u64,
         values: u64,
         checksum: u64,
     },
+    /// Any other format. `first_byte` stands for the format's magic number.
     Opaque {
         first_byte: u8,
         bytes: u64,
@@ -39,23 +46,19 @@ pub(super) enum Measure {
 }
 
 impl Content {
+    /// Summarizes a file with these bytes.
     pub fn of(text: &[u8]) -> Self {
         let bytes = text.len() as u64;
         let measure = match serde_json::from_slice(text) {
-            Ok(Value::Object(object)) => {
-                let members = object.values().filter(|it| !it.is_null());
-                let (nested, fields): (Vec<_>, Vec<_>) =
-                    members.partition(|it| it.is_object() || it.is_array());
-                // Numbers beside a collection are its header, as in `{"ledgers":{},"clock":1}`.
-                let data = fields
-                    .iter()
-                    .filter(|it| nested.is_empty() || !it.is_number());
-                measure_json(data.count() as u64, nested)
-            }
+            Ok(Value::Object(object)) => measure_object(&object),
             Ok(array @ Value::Array(_)) => measure_json(0, vec![&array]),
             _ if text.iter().all(|byte| *byte == 0) => Measure::Empty,
+            // So small a file may be a timestamp that changes at each save, so only its size counts.
             _ if bytes <= HEADER_BYTES_MAX => return Self::opaque(0, bytes, 0),
-            _ => return Self::opaque(text[0], bytes, text.iter().copied().map(u64::from).sum()),
+            _ => {
+                let byte_sum = text.iter().copied().map(u64::from).sum();
+                return Self::opaque(text[0], bytes, byte_sum);
+            }
         };
         Self { bytes, measure }
     }
@@ -74,44 +77,63 @@ impl Content {
         self.measure == Measure::Empty
     }
 
-    /// Whether `later` is too small to hold this data in any form.
+    /// Whether the file has lost its data, because its `later` content is too small to hold that
+    /// data in any form. A doubtful case is not a loss.
     pub(super) fn collapses_to(self, later: Self) -> bool {
         let shrinks_by = |factor| later.bytes.saturating_mul(factor) < self.bytes;
         match (self.measure, later.measure) {
             (Measure::Empty, _) => false,
             (_, Measure::Empty) => true,
-            (Measure::Json { values, .. }, Measure::Json { values: left, .. }) => {
-                left * LAYOUT_FACTOR < values
-            }
+            (
+                Measure::Json { values, .. },
+                Measure::Json {
+                    values: remaining, ..
+                },
+            ) => remaining * LAYOUT_FACTOR < values,
+            // Compression cannot explain a file that has become JSON, or that is as small as a header.
             (Measure::Opaque { .. }, Measure::Json { .. }) => shrinks_by(LAYOUT_FACTOR),
             _ if later.bytes <= HEADER_BYTES_MAX => shrinks_by(LAYOUT_FACTOR),
+            // Another first byte suggests another format, whose size cannot be compared.
             (
                 Measure::Opaque { first_byte, .. },
                 Measure::Opaque {
                     first_byte: now, ..
                 },
             ) => first_byte == now && shrinks_by(CODEC_FACTOR),
-            // Compression has no useful bound.
+            // The JSON may have been compressed, which can shrink it by any factor.
             (Measure::Json { .. }, Measure::Opaque { .. }) => false,
         }
     }
 }
 
+/// Measures a JSON file whose outermost value is an object.
+fn measure_object(object: &Map<String, Value>) -> Measure {
+    let members = object.values().filter(|it| !it.is_null());
+    let (collections, mut scalars): (Vec<_>, Vec<_>) =
+        members.partition(|it| it.is_object() || it.is_array());
+    // Numbers beside a collection are a header and not data, so `{"ledgers":{},"clock":1}` is empty.
+    if !collections.is_empty() {
+        scalars.retain(|it| !it.is_number());
+    }
+    measure_json(scalars.len() as u64, collections)
+}
+
+/// Counts and hashes the scalars that are nested in `pending`. `fields` is `Measure::Json::fields`.
 fn measure_json(fields: u64, mut pending: Vec<&Value>) -> Measure {
-    let (mut values, mut checksum) = (0, 0u64);
+    let mut values = 0;
+    let mut checksum = 0u64;
     while let Some(value) = pending.pop() {
         match value {
             Value::Null => {}
             Value::Array(items) => pending.extend(items),
             Value::Object(members) => pending.extend(members.values()),
-            // Each start may change a float's last digit.
+            // A float is not hashed, because each start of the database may change its last digit.
             Value::Number(number) if number.is_f64() => values += 1,
             scalar => {
                 let digest = Digest::of(scalar.to_string().as_bytes());
-                let hash = digest.as_bytes()[..4]
-                    .iter()
-                    .fold(0, |hash, byte| hash << 8 | u64::from(*byte));
-                (values, checksum) = (values + 1, checksum.wrapping_add(hash));
+                let (words, _) = digest.as_bytes().as_chunks::<4>();
+                values += 1;
+                checksum = checksum.wrapping_add(u32::from_be_bytes(words[0]).into());
             }
         }
     }

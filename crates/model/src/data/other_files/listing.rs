@@ -1,43 +1,53 @@
-//! Compares listings of files, and classifies paths by name. Numbers in names are ignored, because
-//! a database renumbers its segments and logs.
+//! Compares listings of the database's files whose format the host does not know, and classifies
+//! their paths by name.
+//!
+//! The data checks use this to see whether a binary has emptied such a file, or has written content
+//! that a rollback would lose. Digits in names are ignored, because a database renumbers its
+//! segments and logs. An *entry* is the first component of a path in the data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::content::Measure;
 use super::{OtherFile, OtherFiles, entry_of};
 
-/// The directory names and extensions that identify a log without a trial.
-const LOG_NAMES: [&str; 5] = ["oplog", "wal", "redo", "journal", "aof"];
+/// The directory names and extensions that mark a write-ahead log.
+const WAL_NAMES: [&str; 5] = ["oplog", "wal", "redo", "journal", "aof"];
 
 /// Returns the files that have content.
 pub fn filled(files: &OtherFiles) -> impl Iterator<Item = (&String, &OtherFile)> {
     files.iter().filter(|(_, file)| !file.content.is_empty())
 }
 
-/// Returns the files whose content is in none of the earlier listings.
+/// Returns the files with new content: no `earlier` listing has the same content under the same
+/// name, digits aside.
 pub fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'a str> {
-    let key = |(path, file): (&String, &OtherFile)| (without_digits(path), file.content.measure);
-    let known: BTreeSet<(String, Measure)> = earlier.iter().copied().flatten().map(key).collect();
+    let identity =
+        |(path, file): (&String, &OtherFile)| (without_digits(path), file.content.measure);
+    let earlier_files = earlier.iter().copied().flatten();
+    let known: BTreeSet<(String, Measure)> = earlier_files.map(identity).collect();
     filled(files)
-        .filter(|it| !known.contains(&key(*it)))
+        .filter(|it| !known.contains(&identity(*it)))
         .map(|(path, _)| path.as_str())
         .collect()
 }
 
-/// Returns the files of `before` whose content is neither in place nor under a similar new name.
+/// Returns the files of `before` that have lost their content in `after`. A file has kept it if it
+/// is still there and has not shrunk drastically, or if it is gone and a new file of its `family`
+/// is large enough to hold it.
 pub fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a str> {
-    let mut successors = BTreeMap::<_, Vec<_>>::new();
+    let mut new_files_by_family = BTreeMap::<_, Vec<_>>::new();
     for (path, file) in filled(after).filter(|(path, _)| !before.contains_key(*path)) {
-        let similar = successors.entry(family(path)).or_default();
+        let similar = new_files_by_family.entry(family(path)).or_default();
         similar.push((path, file.content));
     }
     let is_kept = |path: &String, file: &OtherFile| {
         if let Some(later) = after.get(path) {
             return !file.content.collapses_to(later.content);
         }
-        let mut similar = successors.get(&family(path)).into_iter().flatten();
+        let mut similar = new_files_by_family.get(&family(path)).into_iter().flatten();
         similar.any(|(name, content)| {
-            // A binary that cannot read a file may rename it, for example to `NAME.corrupt`.
+            // A binary that cannot read a file may rename it, for example to `NAME.corrupt`. The bytes
+            // then still exist, but the database has lost the data.
             let is_set_aside = name.starts_with(path) && *content == file.content;
             !is_set_aside && !file.content.collapses_to(*content)
         })
@@ -48,7 +58,8 @@ pub fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a s
         .collect()
 }
 
-/// Returns the entries that a trial's binary opened or deleted files in, if that is known.
+/// Returns the entries in which a binary opened or deleted a file, during a test run between these
+/// two listings. Returns `None` if it is unknown for any file whether the binary opened it.
 pub fn used_entries<'a>(
     before: &'a OtherFiles,
     after: &'a OtherFiles,
@@ -56,7 +67,10 @@ pub fn used_entries<'a>(
     let deleted = before.keys().filter(|path| !after.contains_key(*path));
     let mut entries: BTreeSet<&str> = deleted.map(|path| entry_of(path)).collect();
     for (path, file) in after {
-        entries.extend(file.was_opened?.then(|| entry_of(path)));
+        let was_opened = file.was_opened?;
+        if was_opened {
+            entries.insert(entry_of(path));
+        }
     }
     Some(entries)
 }
@@ -73,10 +87,11 @@ pub fn has_wal_name(path: &str) -> bool {
     let extension = path.rsplit('.').next();
     path.split('/')
         .chain(extension)
-        .any(|name| LOG_NAMES.contains(&name))
+        .any(|name| WAL_NAMES.contains(&name))
 }
 
-/// Returns what stays of a path when the file gets another number or extension.
+/// Returns a path without its digits and extensions, so that a renumbered or converted file has the
+/// same family. For example, `wal/seg-07.log` and `wal/seg-08.bin` both give `wal/seg-`.
 pub fn family(path: &str) -> String {
     let (directory, name) = path.rsplit_once('/').unwrap_or(("", path));
     let stem = name.split('.').find(|it| !it.is_empty()).unwrap_or(name);

@@ -1,7 +1,14 @@
-//! Describes the files that no model explains, such as a model or a log of a later version (R13).
+//! Describes the *other files*: those in the data directory that belong to no kind of data
+//! (*model*) that the host knows. A later release may add such files, for example a write-ahead
+//! log.
 //!
-//! The files are judged after a clean stop, which empties a log and saves every model. An entry is
-//! the first component of a path, and is the unit that a binary knows and that a restore replaces.
+//! The host cannot count their records. It compares listings of them instead, to find a file that
+//! an update has emptied, or that a rollback would leave unread. The listings are taken after a
+//! clean stop, which empties a log and saves every model.
+//!
+//! An *entry* is the first component of a path. A binary either knows an entry or does not, and a
+//! restore replaces it as a whole. A *trial* is a run of binaries on a scratch copy of the data,
+//! and a *rehearsal* is a trial before an update.
 
 mod content;
 pub(super) mod listing;
@@ -13,44 +20,51 @@ use serde::{Deserialize, Serialize};
 pub use self::content::Content;
 use crate::base::digest::Digest;
 
-/// Marks an entry among the models of a restore. No model's name starts like this.
+/// A restore lists models and entries together, and an entry gets this prefix. No model's name has
+/// it.
 pub const PATH_PREFIX: &str = "./";
-/// Covers the updates that can be rolled back, and some rehearsals in between.
+/// How many baselines are kept. That covers the updates that can be rolled back, and some
+/// rehearsals in between.
 const BASELINES_MAX: usize = 8;
 
-/// The files by their path in the data directory.
+/// A listing of these files, by their path in the data directory.
 pub type OtherFiles = BTreeMap<String, OtherFile>;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherFile {
     pub content: Content,
-    /// No release introduced the file: every version has it, or it is another user's.
+    /// No particular release introduced the file: every version has it, or it belongs to another
+    /// user.
     pub is_common: bool,
     /// Whether the binary of a trial opened, created or replaced the file. `None` if unknown.
     pub was_opened: Option<bool>,
 }
 
-/// What a host remembers about these files between two steps.
+/// What a host stores about these files, for the checks of later restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct History {
     /// Oldest first.
     baselines: Vec<Baseline>,
-    /// A writer and a target, and the entries with content that a trial of both has found safe.
+    /// The last change of binary that a trial has checked, as `[from, to]`, and the entries with
+    /// content that it found safe. They need no further trial for the same change.
     pub cleared: Option<([Digest; 2], BTreeSet<String>)>,
 }
 
-/// What a new release wrote before any client reached it.
+/// The files that a new release wrote before any client reached it. A rollback may drop this
+/// content, because no client's data is in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Baseline {
     /// The previous binary and the new one.
     pub binaries: [Digest; 2],
-    /// Only a rehearsal shows what the release writes at its stop.
+    /// The listing comes from a rehearsal, and not from the real restart. Both are kept, because
+    /// only a rehearsal shows what the release writes when it stops.
     pub is_rehearsed: bool,
     pub files: OtherFiles,
 }
 
 impl OtherFile {
+    /// Describes a file with this content.
     pub fn of(bytes: &[u8]) -> Self {
         Self {
             content: Content::of(bytes),
@@ -61,28 +75,37 @@ impl OtherFile {
 }
 
 impl History {
+    /// Stores a baseline in place of any earlier one of the same update and kind, and drops the oldest
+    /// beyond `BASELINES_MAX`. An empty baseline only removes the earlier one.
     pub fn add_baseline(&mut self, new: Baseline) {
-        let all = &mut self.baselines;
-        all.retain(|it| (it.binaries, it.is_rehearsed) != (new.binaries, new.is_rehearsed));
+        self.baselines
+            .retain(|old| old.binaries != new.binaries || old.is_rehearsed != new.is_rehearsed);
         if !new.files.is_empty() {
-            all.push(new);
+            self.baselines.push(new);
         }
-        all.drain(..all.len().saturating_sub(BASELINES_MAX));
+        let surplus = self.baselines.len().saturating_sub(BASELINES_MAX);
+        self.baselines.drain(..surplus);
     }
 
-    /// Returns the baselines of the updates from this binary.
+    /// Returns the listings of the updates that replaced the binary `previous`, for a rollback to it.
     pub fn baselines_after(&self, previous: Digest) -> Vec<&OtherFiles> {
-        let is_own = |it: &&Baseline| it.binaries[0] == previous;
-        let own = self.baselines.iter().filter(is_own);
-        own.map(|it| &it.files).collect()
+        self.baselines
+            .iter()
+            .filter(|baseline| baseline.binaries[0] == previous)
+            .map(|baseline| &baseline.files)
+            .collect()
     }
 
+    /// Returns the entries that a trial has found safe for the change of binary `[from, to]`.
     pub fn cleared(&self, binaries: [Digest; 2]) -> BTreeSet<String> {
-        let own = self.cleared.as_ref().filter(|it| it.0 == binaries);
-        own.map(|it| it.1.clone()).unwrap_or_default()
+        match &self.cleared {
+            Some((tried, entries)) if *tried == binaries => entries.clone(),
+            _ => BTreeSet::new(),
+        }
     }
 }
 
+/// Returns the first component of a path, such as `wal` for `wal/0001.log`.
 pub fn entry_of(path: &str) -> &str {
     path.split_once('/').map_or(path, |(entry, _)| entry)
 }

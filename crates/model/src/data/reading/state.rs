@@ -1,5 +1,13 @@
-//! What a reading knows about a model apart from its counts: whether the binary has its route, when
-//! its records reach the files, and which of them expire.
+//! What a reading knows about a model apart from its counts, and the losses that only this can
+//! show.
+//!
+//! A `Reading` has the record counts that one database binary reported, by *model*: a kind of data
+//! such as `sql`. Counts miss a loss if the binary *lacks* the model (it has no API route for it),
+//! if the records are not saved yet, or if they expire. `ModelState` adds the facts for those
+//! cases.
+//!
+//! A *trial* runs binaries one after the other on a scratch copy of the files. Every method that
+//! returns losses is called on the earlier reading.
 
 use std::collections::BTreeSet;
 
@@ -7,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Amount, Loss, Reading};
 
-/// A record that has less time left than this is not missed.
+/// A record that was due to expire within this time does not count as lost.
 const EXPIRY_MARGIN_MS: u64 = 60_000;
 /// Names the expiring records in messages, as if they were an item.
 pub(crate) const EXPIRING_ITEM: &str = "all that have a TTL";
@@ -17,7 +25,7 @@ pub(crate) const EXPIRING_ITEM: &str = "all that have a TTL";
 pub struct ModelState {
     /// The model's paths in the data directory that have content.
     pub filled: BTreeSet<String>,
-    /// The same after the binary's clean stop, if a trial has stopped it.
+    /// The same paths after the binary's clean stop, if a trial has stopped it.
     pub filled_at_stop: Option<BTreeSet<String>>,
     /// Records reach the files only with the periodic save and at a clean stop.
     pub saves_late: bool,
@@ -28,7 +36,9 @@ pub struct ModelState {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expiring {
     pub count: u64,
+    /// When the longest-lived of these records expires.
     pub last_expiry_unix_ms: u64,
+    /// When they were counted.
     pub counted_unix_ms: u64,
 }
 
@@ -38,23 +48,24 @@ impl Reading {
         self.states.contains_key(model) && !self.models.contains_key(model)
     }
 
-    /// Whether the host did not look for the model, because it was not configured at the time.
+    /// Whether the host is known not to have looked for the model, because it was not configured at the
+    /// time. A reading without any `states` does not record what the host looked for.
     pub(crate) fn has_skipped(&self, model: &str) -> bool {
-        !(self.states.is_empty()
-            || self.states.contains_key(model)
-            || self.models.contains_key(model))
+        let was_looked_for = self.states.contains_key(model) || self.models.contains_key(model);
+        !self.states.is_empty() && !was_looked_for
     }
 
-    /// Returns the records of the models that the binary of `later` lacks. No trial needs to confirm
-    /// this loss, and none could before the records are saved.
+    /// Returns the records that would become unreachable, because the binary of `later` lacks their
+    /// model. This loss is certain, even if the records have not reached the files that a trial
+    /// would read.
     pub fn hidden_by(&self, later: &Self) -> Vec<Loss> {
         let mut losses = self.losses(later);
         losses.retain(|loss| later.lacks(&loss.model));
         losses
     }
 
-    /// Returns the files with content of the models that the binary of `later` lacks, unless this
-    /// binary is known to have ignored them too.
+    /// Returns the files with content that the binary of `later` ignores, because it lacks their
+    /// model. They are no loss if this reading's binary ignored the same files.
     pub fn ignored_by(&self, later: &Self) -> Vec<Loss> {
         let loss = |model: &String| {
             let files = later.ignored_files(model)?;
@@ -64,8 +75,9 @@ impl Reading {
         later.states.keys().filter_map(loss).collect()
     }
 
-    /// Returns the files that the next binary of a trial has emptied, of the models that this one could
-    /// not count. Nothing else checks them.
+    /// Returns the files that had content after this binary's stop, and have none after the stop of
+    /// the `next` binary of the same trial. It covers only the models that this binary could not
+    /// count, which no other check protects.
     pub fn emptied_by(&self, next: &Self) -> Vec<Loss> {
         let loss = |model: &String| {
             let before = self.states.get(model)?.filled_at_stop.as_ref()?;
@@ -76,35 +88,41 @@ impl Reading {
         uncounted.filter_map(loss).collect()
     }
 
-    /// Returns the models whose route fails, or is missing although their files have content.
+    /// Returns the models that may have records but have no count: their route fails, or the binary
+    /// lacks them although their files have content.
     pub fn uncounted(&self) -> Vec<String> {
-        let ignored = self.states.keys();
-        let ignored = ignored.filter(|model| self.ignored_files(model).is_some());
+        let is_ignored = |model: &&String| self.ignored_files(model).is_some();
+        let ignored = self.states.keys().filter(is_ignored);
         let refused = self.refused().map(|(model, _)| model);
         refused.chain(ignored).cloned().collect()
     }
 
-    /// Returns the model's files from which the binary got nothing, or `None` if that is unknown.
+    /// Returns the model's files from which the binary read no record, whether or not it has the
+    /// model. Returns `None` if that is unknown, because the model was not counted.
     pub fn skipped_files(&self, model: &str) -> Option<BTreeSet<String>> {
         if self.lacks(model) {
             return Some(self.ignored_files(model).cloned().unwrap_or_default());
         }
-        self.items(model)?;
-        Some(self.unread_files.get(model).cloned().unwrap_or_default())
+        let is_counted = self.items(model).is_some();
+        is_counted.then(|| self.unread_files.get(model).cloned().unwrap_or_default())
     }
 
+    /// Returns the model's files with content, if there are any and the binary lacks the model.
     fn ignored_files(&self, model: &str) -> Option<&BTreeSet<String>> {
         let files = &self.states.get(model)?.filled;
         (self.lacks(model) && !files.is_empty()).then_some(files)
     }
 
-    /// Whether a pending save explains why the same binary found less in `trial`. It does not explain
-    /// files with content that yield no item at all.
+    /// Whether a save that is still to come explains why the same binary found fewer records in `trial`
+    /// than in this live reading.
     pub fn awaits_save(&self, model: &str, trial: &Self) -> bool {
-        self.states.get(model).is_some_and(|state| {
-            let found_nothing = trial.items(model).is_some_and(|it| it.is_empty());
-            state.saves_late && (state.filled.is_empty() || !found_nothing)
-        })
+        let Some(state) = self.states.get(model) else {
+            return false;
+        };
+        // Files that have content but yield no item at all are unreadable, and not merely out of date.
+        let found_nothing = trial.items(model).is_some_and(|it| it.is_empty());
+        let is_unreadable = found_nothing && !state.filled.is_empty();
+        state.saves_late && !is_unreadable
     }
 
     pub fn total_with_expiring(&self, model: &str) -> Option<u64> {
@@ -115,14 +133,17 @@ impl Reading {
         self.states.get(model)?.expiring
     }
 
-    /// Returns the number of expiring records if `later` has none, although one was not due yet.
+    /// Returns how many records with a TTL this reading has, if `later` has lost them all: its
+    /// binary lacks the model, or it has none although at least one should still be alive. Any
+    /// smaller drop may be expiry.
     pub(crate) fn dropped_expiring(&self, model: &str, later: &Self) -> Option<u64> {
         let before = self.expiring(model).filter(|it| it.count > 0)?;
-        let is_early = |after: Expiring| {
+        let vanished_early = |after: Expiring| {
             after.count == 0
                 && before.last_expiry_unix_ms > after.counted_unix_ms + EXPIRY_MARGIN_MS
         };
-        (later.lacks(model) || later.expiring(model).is_some_and(is_early)).then_some(before.count)
+        (later.lacks(model) || later.expiring(model).is_some_and(vanished_early))
+            .then_some(before.count)
     }
 }
 
@@ -131,7 +152,10 @@ mod tests {
     use super::*;
     use crate::data::reading::Count;
     use crate::data::reading::reading;
-    use crate::data::reading::tests::text;
+
+    fn text(losses: Vec<Loss>) -> Vec<String> {
+        losses.iter().map(Loss::to_string).collect()
+    }
 
     /// Returns a reading whose host has looked for `objects`.
     fn seeking(counts: &str, is_filled: bool) -> Reading {

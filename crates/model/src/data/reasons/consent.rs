@@ -1,0 +1,82 @@
+//! Checks whether an operator has accepted a loss of data, and words the option that would accept
+//! it.
+//!
+//! A plan refuses to lose data unless `--accept-loss` names each affected *model*: a kind of data
+//! such as `sql` or `vault`. The name `other-files` stands for the files that belong to no known
+//! model.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::join;
+use crate::plans::data_policy::DataPolicy;
+
+/// The `--accept-loss` option that an operator has to add to allow a loss.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Consent {
+    /// The models to accept, including those that were accepted already.
+    pub models: BTreeSet<String>,
+    /// An automatic rollback was refused. There is no command to add the option to, so the advice
+    /// names one.
+    pub is_automatic: bool,
+}
+
+impl Consent {
+    /// Decides whether `policy` allows a loss in the models `at_stake`, and otherwise returns the
+    /// option that would. Every refusal of a loss gets its `Consent` here.
+    ///
+    /// `--accept-loss other-files` also covers the models `in_other_files`.
+    pub fn check(
+        policy: &DataPolicy,
+        at_stake: &BTreeSet<String>,
+        in_other_files: &BTreeSet<String>,
+    ) -> Result<(), Self> {
+        let missing = at_stake - &policy.accepted(in_other_files);
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(Self {
+            models: &missing | &policy.accept_loss,
+            is_automatic: policy.recovery,
+        })
+    }
+
+    /// Like `check`, for one model that `other-files` does not cover.
+    pub fn check_model(policy: &DataPolicy, model: &str) -> Result<(), Self> {
+        Self::check(
+            policy,
+            &BTreeSet::from([model.to_owned()]),
+            &BTreeSet::new(),
+        )
+    }
+}
+
+impl fmt::Display for Consent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("To proceed anyway, ")?;
+        if self.is_automatic {
+            f.write_str("run `aegis-updates rollback` and ")?;
+        }
+        write!(f, "add --accept-loss {}", join(&self.models, ","))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn consent_adds_only_the_uncovered_models_to_the_accepted_ones() {
+        let set = |models: &[&str]| BTreeSet::from_iter(models.iter().map(|it| (*it).to_owned()));
+        let policy = DataPolicy::new(&["other-files".to_owned()], false).unwrap();
+        let check = |models: &[&str]| Consent::check(&policy, &set(models), &set(&["graph"]));
+        assert_eq!(check(&["graph"]), Ok(()));
+        let consent = check(&["graph", "vault"]).unwrap_err();
+        assert_eq!(consent.models, set(&["other-files", "vault"]));
+        assert!(!consent.is_automatic);
+        let consent = Consent::check_model(&DataPolicy::recovery(), "vault").unwrap_err();
+        assert!(consent.is_automatic);
+    }
+}

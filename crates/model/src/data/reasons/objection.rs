@@ -1,0 +1,213 @@
+//! The reasons why the data checks refuse a restart, or keep a restarted node out of rotation, with
+//! the message that the operator sees.
+//!
+//! A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
+//! A *trial* runs binaries on a scratch copy, and the *rehearsal* is the set of trials before a
+//! restart. To *carry* secrets is to export them before a restart, which would lose them, and to
+//! import them afterwards.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Consent, WRITES_NOT_STORED, join};
+use crate::data::copy::CopyId;
+use crate::data::error::{DataError, WrongState};
+use crate::data::reading::Loss;
+use crate::plans::findings::NodeFinding;
+
+const SKIP_ADVICE: &str = ". To proceed without a rehearsal, add --skip-rehearsal";
+const UNSAVED_ADVICE: &str =
+    "To keep the unsaved records, do not restart the database: see docs/runbooks/missing-data.md. ";
+const MANUAL_RESTORE_ADVICE: &str = "--restore-copy needs a database that can count its data. \
+    Stop the database and copy the files back: see docs/runbooks/missing-data.md";
+
+/// Why a binary may not start, or a node may not serve.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Objection {
+    /// The `action` would lose data, and the operator has not accepted that.
+    #[error("{}{}", login_advice(.login), describe_refusal(.action, .losses, .consent))]
+    WouldLose {
+        action: Action,
+        losses: Vec<Loss>,
+        consent: Consent,
+        /// The failed login that keeps the host from exporting the secrets.
+        #[serde(default)]
+        login: Option<DataError>,
+        /// Only the running process holds the records at stake, so its exit ends the refusal.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_only_in_memory: bool,
+    },
+    /// The host cannot store replicated writes while the database is down.
+    #[error("{WRITES_NOT_STORED}: {why}. {consent}")]
+    WouldMissWrites { why: DataError, consent: Consent },
+    /// The binary failed in a trial. `detail` is a phrase that completes "the database …".
+    #[error("in the rehearsal, the database {detail}")]
+    DoesNotStart { detail: String },
+    /// In a trial, the binary reported another version than the plan's.
+    #[error(
+        "the binary reports version {reported}, but the plan expects {expected}. Correct the version or the file"
+    )]
+    WrongVersion { reported: String, expected: String },
+    /// The secrets could not be imported after the restart. This refuses only an update and never a
+    /// rollback, so it is never stored.
+    #[error(
+        "in the rehearsal, the new binary refused the daemon's login, so the secrets could not be carried across the restart"
+    )]
+    RefusesLogin,
+    #[error("the rehearsal cannot run: {}{}", .0, skip_advice(.0))]
+    NotRehearsed(DataError),
+    /// The conversion of a model was interrupted.
+    #[error("cannot convert {model} for the previous binary: {why}")]
+    NotConverted { model: String, why: DataError },
+    /// A restart must repeat a rollback's conversion, and its trial cannot run.
+    #[error(
+        "the data may need converting again, but the rehearsal cannot run: {why}. Correct that and try again, which loses nothing. {consent} --skip-rehearsal"
+    )]
+    ConversionNotRehearsed { why: DataError, consent: Consent },
+    #[error("this host has no copy {0}; `aegis-updates node copies NODE` lists its copies")]
+    NoSuchCopy(CopyId),
+    /// `--restore-copy` names none of the `restorable` models. There are none if the database cannot
+    /// count its data.
+    #[error("{}", describe_restorable(.restorable))]
+    NothingToRestore { restorable: BTreeSet<String> },
+    /// `--restore-copy` names a model that the database does not have.
+    #[error(
+        "--accept-loss {model}: there is no such model. Choose from: {}",
+        join(.restorable, ", ")
+    )]
+    NoSuchModel {
+        model: String,
+        restorable: BTreeSet<String>,
+    },
+    /// The binary cannot read these parts of the copy that an operator chose.
+    #[error(
+        "the installed binary cannot read all of copy {copy} ({}). First roll the release that wrote it",
+        join(.losses, "; ")
+    )]
+    UnreadableCopy { copy: CopyId, losses: Vec<Loss> },
+    /// The restarted database lacks data.
+    #[error("data is missing after the restart ({})", join(.0, "; "))]
+    Missing(Vec<Loss>),
+    /// The restarted database could not be counted.
+    #[error("the data is not verified after the restart: {0}")]
+    NotVerified(DataError),
+    /// The files could not be copied or restored, or the host's records could not be read.
+    #[error("{}", describe_failure(.0))]
+    Failed(DataError),
+}
+
+/// What would cause a loss. It determines the wording of the refusal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    Restart,
+    /// The restart of a database that has no data directory.
+    RestartInMemory,
+    Rollback,
+    /// An update to a release that does not read stored records.
+    BadRelease,
+    /// The stop that an operator makes during a drain.
+    Stop,
+    /// That stop, for a database that has no data directory.
+    StopInMemory,
+}
+
+impl Objection {
+    /// Returns the options that the message asks for (`--accept-loss`, `--skip-rehearsal`) in a
+    /// form from which the cluster can build a command. Returns `None` if no option helps.
+    pub fn required_options(&self) -> Option<NodeFinding> {
+        let (models, skips_rehearsal) = match self {
+            // The advice is not to roll this release, so a command that proceeds would mislead.
+            Self::WouldLose {
+                action: Action::BadRelease,
+                ..
+            } => return None,
+            Self::WouldLose { consent, .. } | Self::WouldMissWrites { consent, .. } => {
+                (consent.models.clone(), false)
+            }
+            Self::ConversionNotRehearsed { consent, .. } => (consent.models.clone(), true),
+            Self::NotRehearsed(why) if !why.is_disk_full() => (BTreeSet::new(), true),
+            Self::Failed(DataError::Blind { model }) => (BTreeSet::from([model.clone()]), false),
+            _ => return None,
+        };
+        Some(NodeFinding::refused(models, skips_rehearsal))
+    }
+}
+
+impl From<WrongState> for Objection {
+    fn from(state: WrongState) -> Self {
+        Self::Failed(state.into())
+    }
+}
+
+impl From<DataError> for Objection {
+    fn from(why: DataError) -> Self {
+        Self::Failed(why)
+    }
+}
+
+pub fn does_not_start(detail: &str) -> Objection {
+    let detail = detail.to_owned();
+    Objection::DoesNotStart { detail }
+}
+
+fn login_advice(login: &Option<DataError>) -> String {
+    match login {
+        Some(why) => {
+            format!("{why}. Correct that and try again, which loses nothing. Without a login, ")
+        }
+        None => String::new(),
+    }
+}
+
+/// Words `Objection::WouldLose`: what would be lost, how to avoid that, and how to proceed anyway.
+fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> String {
+    let advice = match action {
+        _ if losses.iter().any(Loss::is_unsaved) => UNSAVED_ADVICE,
+        Action::Rollback => "Use --accept-loss-on NODE to limit consent to this node. ",
+        _ => "",
+    };
+    let losses = join(losses, "; ");
+    let subject = match action {
+        Action::Restart => "the restart",
+        Action::RestartInMemory => "the database runs without --data-dir, so the restart",
+        Action::Rollback => "the rollback",
+        Action::Stop => "stopping the database",
+        Action::StopInMemory => "the database runs without --data-dir, so stopping it",
+        Action::BadRelease => {
+            let models = join(&consent.models, ",");
+            return format!(
+                "the release is bad: the rehearsal shows that it would lose data ({losses}). Do not roll it, and \
+                 report the loss to its authors. {advice}Only if it is meant to drop that data, add --accept-loss {models}"
+            );
+        }
+    };
+    let command = match action {
+        Action::Stop | Action::StopInMemory => " to the drain",
+        _ => "",
+    };
+    format!("{subject} would lose data ({losses}). {advice}{consent}{command}")
+}
+
+fn skip_advice(why: &DataError) -> &'static str {
+    // Without space for a rehearsal, there is none for the copy either.
+    if why.is_disk_full() { "" } else { SKIP_ADVICE }
+}
+
+fn describe_restorable(restorable: &BTreeSet<String>) -> String {
+    if restorable.is_empty() {
+        return MANUAL_RESTORE_ADVICE.to_owned();
+    }
+    let models = join(restorable, ", ");
+    format!("--accept-loss names no model that a copy can restore. Choose from: {models}")
+}
+
+fn describe_failure(why: &DataError) -> String {
+    match why {
+        DataError::Blind { model } => format!(
+            "{why}, so a restart may lose them. Check `database.data_dir`, make the database save its data, \
+             and try again. To proceed anyway, add --accept-loss {model}"
+        ),
+        _ => format!("the data cannot be protected: {why}"),
+    }
+}
