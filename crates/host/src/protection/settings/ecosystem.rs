@@ -1,4 +1,14 @@
-//! Keeps the evaluation of an ecosystem file with which later ones are compared.
+//! Finds the edits that an operator has made to PM2's *ecosystem file*, the script that declares
+//! the database's arguments and variables.
+//!
+//! The root helper runs the script, and the result is an *evaluation*. An *edit* is the difference
+//! between the current evaluation and a stored one, the *baseline*. A difference from the settings
+//! that PM2 has is not enough, because the operator's shell may have given the script other values.
+//!
+//! The file may have several `env_NAME` sections, of which `pm2 start --env NAME` selects one. PM2
+//! does not record which, so the host has to infer it.
+
+use std::path::Path;
 
 use aegis_updates_host_managers::Declared;
 use aegis_updates_host_managers::pm2::{
@@ -14,25 +24,29 @@ use super::next::Source;
 use crate::helper::Job;
 use crate::protection::launcher::Helper;
 
+/// Compares the application's ecosystem file with its baseline. Returns both evaluations, the edit that
+/// a plan can apply, and notes about what it cannot. An error tells the operator why no edit is applied.
+///
+/// If no edit is pending, the current evaluation becomes the baseline.
 pub(super) async fn find_edit(
     stored: &StoredApp,
     helper: &Helper,
 ) -> Result<(Source, Edit, Vec<Note>), Note> {
-    let app = stored.app.clone();
-    let Some(file) = stored.ecosystem.clone() else {
+    let Some(file) = &stored.ecosystem else {
         return Err(Note::NoFile(Recreation::new(stored, None, None).into()));
     };
-    let path = file.path.clone();
-    let failed = |why| Note::NotEvaluated {
-        path: path.clone(),
+    let not_evaluated = |why| Note::NotEvaluated {
+        path: file.path.clone(),
         why,
     };
-    let job = Job::EvaluateEcosystem(app.clone(), path.clone(), stored.settings.variables.clone());
-    let current: Result<Evaluation, EvaluationError> = helper.run(job).await.map_err(failed)?;
-    let current = current.map_err(|why| failed(DataError::unavailable(why.to_string())))?;
+    let current = evaluate(stored, &file.path, helper)
+        .await
+        .map_err(not_evaluated)?;
     let recorded = file.clone().recorded_in(&helper.directory);
-    let baseline = run_blocking(move || recorded.baseline()).await;
-    let baseline = baseline.map_err(Note::UnreadableBaseline)?;
+    let baseline = run_blocking(move || recorded.baseline())
+        .await
+        .map_err(Note::UnreadableBaseline)?;
+    // Without a baseline, the file counts as unedited.
     let earlier = baseline.clone().unwrap_or_else(|| current.clone());
     let comparison = Comparison {
         earlier: &earlier,
@@ -40,63 +54,97 @@ pub(super) async fn find_edit(
         stored: &stored.settings,
     };
     let env = comparison.certain_env(file.env.as_deref());
-    let is_settled = |it: &FileEdit| it.edit.is_empty() && it.overridden.is_empty();
-    let found = match (env, comparison.envs()) {
-        (Some(env), _) => comparison.edit_in(env),
-        (None, envs) if envs.iter().all(|env| is_settled(&comparison.edit_in(env))) => {
+    let found = match env {
+        Some(env) => comparison.edit_in(env),
+        None => {
+            require_no_edit_in_any_env(&comparison)?;
             FileEdit::default()
-        }
-        (None, _) => {
-            let envs = Comparison {
-                earlier: &current,
-                ..comparison
-            }
-            .envs();
-            return Err(Note::UncertainEnv(
-                envs.into_iter().map(str::to_owned).collect(),
-            ));
         }
     };
     // This is the first evaluation, or the operator has applied every edit by hand.
-    if is_settled(&found) && baseline.as_ref() != Some(&current) {
-        set_baseline(helper, &current).await.map_err(failed)?;
+    if has_no_pending_edit(&found) && baseline.as_ref() != Some(&current) {
+        set_baseline(helper, &current)
+            .await
+            .map_err(not_evaluated)?;
     }
-    let by_hand = || Box::new(Recreation::new(stored, Some(&current), env));
-    let notes = [
-        (!found.overridden.is_empty()).then(|| Note::NotApplied(found.overridden, by_hand())),
-        (!found.differing.is_empty()).then(|| Note::Differs(found.differing, by_hand())),
-    ];
+
+    let manual_steps = || Box::new(Recreation::new(stored, Some(&current), env));
+    let mut notes = Vec::new();
+    if !found.overridden.is_empty() {
+        notes.push(Note::NotApplied(found.overridden, manual_steps()));
+    }
+    if !found.differing.is_empty() {
+        notes.push(Note::Differs(found.differing, manual_steps()));
+    }
     let source = Source::Ecosystem {
-        app,
-        path,
+        app: stored.app.clone(),
+        path: file.path.clone(),
         earlier: earlier.into(),
         current: current.into(),
     };
-    Ok((source, found.edit, notes.into_iter().flatten().collect()))
+    Ok((source, found.edit, notes))
 }
 
+/// Has the root helper run the ecosystem file at `path`.
+async fn evaluate(
+    stored: &StoredApp,
+    path: &Path,
+    helper: &Helper,
+) -> Result<Evaluation, DataError> {
+    let variables = stored.settings.variables.clone();
+    let job = Job::EvaluateEcosystem(stored.app.clone(), path.to_owned(), variables);
+    let evaluated: Result<Evaluation, EvaluationError> = helper.run(job).await?;
+    evaluated.map_err(|why| DataError::unavailable(why.to_string()))
+}
+
+/// Handles a file whose `--env` is uncertain. That is harmless if no choice has a pending edit.
+/// Otherwise the host could apply the wrong section, so it asks the operator to configure one.
+fn require_no_edit_in_any_env(comparison: &Comparison) -> Result<(), Note> {
+    let is_unedited = |env| has_no_pending_edit(&comparison.edit_in(env));
+    if comparison.envs().into_iter().all(is_unedited) {
+        return Ok(());
+    }
+    // The operator is offered only the sections that the file still has.
+    let current_only = Comparison {
+        earlier: comparison.current,
+        ..*comparison
+    };
+    let choices = current_only.envs().into_iter().map(str::to_owned);
+    Err(Note::UncertainEnv(choices.collect()))
+}
+
+/// Whether PM2 lacks no edit of the file: neither one that a plan can apply, nor one that it cannot
+/// (`overridden`).
+fn has_no_pending_edit(found: &FileEdit) -> bool {
+    found.edit.is_empty() && found.overridden.is_empty()
+}
+
+/// Stores the evaluation with which later ones are compared.
 pub(super) async fn set_baseline(
     helper: &Helper,
     evaluation: &Evaluation,
 ) -> Result<(), DataError> {
-    let (path, evaluation) = (helper.directory.join(BASELINE_FILE), evaluation.clone());
+    let path = helper.directory.join(BASELINE_FILE);
+    let evaluation = evaluation.clone();
     Ok(run_blocking(move || json_file::write(&path, &evaluation)).await?)
 }
 
 impl StartSettings {
-    /// Records the first evaluation if there is none, so that the operator's next edit is found.
-    /// Returns `None` if the database or its manager is not running yet.
+    /// Records a baseline if there is none, so that the operator's next edit is found. Runs when
+    /// the daemon starts.
+    ///
+    /// Returns `None` if the caller should try again, because the database or its process manager
+    /// is not running yet.
     pub(crate) async fn record_first_evaluation(&self) -> Option<()> {
         if self.site.helper.directory.join(BASELINE_FILE).exists() {
             return Some(());
         }
         let pid = self.site.process.find_process().await.ok()??.pid;
         let running = run_blocking(move || Launch::from_pid(pid)).await?;
+        // `adopt` normally stores a baseline. Without one, `find_edit` records it as a side effect.
         if let Declared::Pm2(stored) = self.site.process.declared(&running).await.ok()?
-            && stored
-                .ecosystem
-                .as_ref()
-                .is_some_and(|it| !it.adopted.exists())
+            && let Some(file) = &stored.ecosystem
+            && !file.adopted.exists()
             && let Err(note) = find_edit(&stored, &self.site.helper).await
         {
             tracing::warn!("{note}");

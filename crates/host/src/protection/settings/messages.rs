@@ -1,4 +1,9 @@
-//! What an operator is told about changed settings. No message has the value of a variable.
+//! The notes and refusals that tell an operator about an *edit*: a change to the database's
+//! arguments or variables that the running process does not have yet.
+//!
+//! An edit is made in a systemd unit, in the daemon's configuration, or in PM2's *ecosystem file*.
+//! The plan tries it on a copy of the data first, in the *rehearsal*. A variable may hold a secret,
+//! so no message includes the value of one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,11 +19,14 @@ use super::next::{NextStart, Source};
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
 
-/// A fact about the settings that a plan reports to the operator.
+/// A fact about the settings that a preview or a plan reports. A `Recreation` holds the commands
+/// with which the operator can make PM2 load its ecosystem file by hand.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Note {
+    /// The next settings cannot be determined, or cannot be rehearsed safely.
     #[error("the rehearsal uses the running settings, because {0}")]
     Hidden(Hidden),
+    /// Holds the name of the systemd unit.
     #[error(
         "{0} has changed on disk, and a restart applies that only after `systemctl daemon-reload`"
     )]
@@ -33,7 +41,8 @@ pub(crate) enum Note {
          `database.ecosystem_file`", .path.display()
     )]
     NotEvaluated { path: PathBuf, why: DataError },
-    /// Omits the parser's message, which can quote the value of a variable.
+    /// The stored earlier version of the ecosystem file is unreadable. The message omits the
+    /// parser's error, which can quote the value of a variable.
     #[error(
         "edits of the ecosystem file cannot be detected, so none is applied: {0}. Delete that file, revert \
          any pending edit, restart the daemon, then edit again"
@@ -62,8 +71,10 @@ pub(crate) enum Note {
     OldBinaryNotTried(DataError),
 }
 
+/// Why a plan does not start the database with its next settings.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
+    /// The edit was made outside aegis-updates, and the plan does not allow that.
     #[error("{0}; revert the edit, or add `--allow-drift` to apply it")]
     Drift(Box<NextStart>),
     #[error(
@@ -81,6 +92,7 @@ pub(crate) enum Refusal {
     NotWritable { path: PathBuf, user: u32 },
     #[error("the unit would not start, because {0}")]
     CannotStart(Hidden),
+    /// The plan has `--allow-drift`, but the ecosystem file's edits cannot be read.
     #[error(transparent)]
     NotEvaluated(Note),
     #[error("cannot read the settings of the next start: {0}")]
@@ -92,7 +104,8 @@ pub(crate) enum Refusal {
 }
 
 impl Note {
-    fn by_hand(&self) -> Option<&Recreation> {
+    /// Returns the commands that apply the ecosystem file by hand, if they would resolve this note.
+    fn manual_steps(&self) -> Option<&Recreation> {
         match self {
             Self::NoFile(steps) | Self::NotApplied(_, steps) | Self::Differs(_, steps) => {
                 Some(steps)
@@ -101,8 +114,9 @@ impl Note {
         }
     }
 
+    /// Returns the message, with the commands for any manual steps.
     pub(crate) fn for_preview(&self) -> String {
-        match self.by_hand() {
+        match self.manual_steps() {
             Some(steps) => format!(
                 "{self}. To apply the file by hand, run `aegis-updates node drain NODE --reason settings`, \
                  then{} `{steps}`, then `aegis-updates node undrain NODE`",
@@ -112,9 +126,10 @@ impl Note {
         }
     }
 
-    /// Omits the commands. A finding has a length limit, and half of them would stop the database.
+    /// Returns the message for a plan's findings, without the commands. A finding is truncated at a
+    /// length limit, and running only the first commands would leave the database stopped.
     pub(crate) fn for_finding(&self) -> String {
-        if self.by_hand().is_none() {
+        if self.manual_steps().is_none() {
             return self.to_string();
         }
         format!("{self}. The preview and docs/reference/settings.md have the manual steps")
@@ -124,14 +139,15 @@ impl Note {
         matches!(self, Self::Hidden(_))
     }
 
-    /// Whether this describes no edit, and so matters only if the plan's purpose is to apply one.
+    /// Whether only a restart plan shows this note. It describes no pending edit, so it matters
+    /// only to an operator who restarts the database in order to apply one.
     pub(crate) const fn concerns_only_restarts(&self) -> bool {
         matches!(self, Self::NoFile(_) | Self::Differs(..))
     }
 }
 
 impl Source {
-    /// Tells an operator how to return to a binary that does not start with the new settings.
+    /// Tells an operator how to return to an old binary that does not start with the new settings.
     pub(super) const fn rollback_advice(&self) -> &'static str {
         match self {
             Self::Ecosystem { .. } => {
@@ -146,16 +162,17 @@ impl Source {
 }
 
 impl NextStart {
-    /// Names the edit as a possible cause of a failure. Returns `None` if nothing changes.
+    /// Returns a sentence that names the edit as a possible cause of a failure, or `None` if there
+    /// is no edit.
     pub(super) fn suspicion(&self) -> Option<String> {
         self.description.as_ref()?;
-        let reload = match self.source {
+        let next_step = match self.source {
             Source::Unit(_) => ", and run `systemctl daemon-reload`",
             Source::Ecosystem { .. } => ", and apply that with --allow-drift",
             _ => "",
         };
         Some(format!(
-            "{self}. If that is the cause, correct or revert the edit{reload}"
+            "{self}. If that is the cause, correct or revert the edit{next_step}"
         ))
     }
 }
@@ -170,6 +187,7 @@ impl From<Refusal> for Failure {
             _ => FailureKind::Permanent,
         };
         Self {
+            // The release is not at fault, so it must not be quarantined.
             is_own: true,
             ..Self::new(kind, refusal.to_string())
         }
@@ -188,6 +206,7 @@ impl fmt::Display for NextStart {
     }
 }
 
+/// A derived implementation would print the values of the variables.
 impl fmt::Debug for NextStart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)

@@ -1,8 +1,11 @@
-//! Tries and applies the database's changed settings (R16). See `docs/reference/settings.md`.
+//! Rehearses and applies changes to the database's *settings*: its arguments and environment
+//! variables. See `docs/reference/settings.md`.
 //!
-//! An operator can edit a unit, an ecosystem file or the configuration at any time, and the edit takes
-//! effect at the database's next start. A plan must therefore find such an edit, rehearse it, and know
-//! how to undo it.
+//! An operator can change them at any time, in a systemd unit, in PM2's *ecosystem file* or in the
+//! daemon's configuration. Such an *edit* does not affect the running process, so a plan's restart
+//! may be the first start that uses it. The plan must therefore find the edit, try it on a copy of
+//! the data (the *rehearsal*), and know how to undo it. A failure that the edit may have caused is
+//! not blamed on the release.
 //!
 //! | Step | Module | Work |
 //! |---|---|---|
@@ -28,7 +31,8 @@ pub(super) use self::staged::Staged;
 use super::site::Site;
 use super::state_file::StateFile;
 
-/// Owns `State::settings`, and the baseline of the ecosystem file.
+/// Runs those steps for one node. It maintains the stored edit (`State::settings`), and the earlier
+/// version of the ecosystem file against which edits are found.
 pub struct StartSettings {
     site: Arc<Site>,
     state_file: Arc<StateFile>,

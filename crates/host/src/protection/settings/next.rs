@@ -1,4 +1,9 @@
-//! Finds the settings of the database's next start, for a preview or a plan.
+//! Finds the settings of the database's next start, and refuses the changes that a plan cannot
+//! make. A preview and a plan both use this.
+//!
+//! The settings are the database's arguments and variables. An *edit* is the difference between the
+//! next settings and the current ones. An operator makes it in the daemon's configuration, in a
+//! systemd unit, or in PM2's *ecosystem file*, the script that declares PM2's applications.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,14 +26,16 @@ use crate::protection::launcher::Helper;
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NextStart {
     pub source: Source,
-    /// What the rehearsal uses. These are the running settings if the next ones are hidden.
+    /// How the rehearsal starts the database: with the next settings, or with the running ones if the
+    /// next cannot be determined.
     pub launch: Launch,
-    /// The settings to which `edit` applies.
+    /// The current settings, to which `edit` applies.
     pub before: LaunchSettings,
     pub edit: Edit,
-    /// Describes the change in words that follow "starts". `None` if nothing changes.
+    /// The edit as a phrase that completes "starts the database …". `None` if nothing changes.
     pub description: Option<String>,
-    /// The edit is in a file that the daemon's probes cannot read, so they report no drift.
+    /// The unit reads a file that the daemon's sandbox hides, so the daemon's regular check of the
+    /// unit cannot notice this edit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unprobed: bool,
 }
@@ -36,10 +43,14 @@ pub(crate) struct NextStart {
 /// Where an operator edits the settings.
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Source {
+    /// The next settings cannot be read, so they are assumed to be the current ones.
     Unknown,
     /// The daemon's configuration, for the built-in supervisor.
     Configuration,
+    /// The systemd unit of this name.
     Unit(String),
+    /// PM2's ecosystem file. The edit is the difference between what the file declared `earlier`,
+    /// and what it declares now.
     Ecosystem {
         app: App,
         path: PathBuf,
@@ -49,6 +60,7 @@ pub(crate) enum Source {
 }
 
 impl NextStart {
+    /// Describes a start with `launch`, compared with the `running` settings.
     fn new(source: Source, running: &Launch, launch: Launch) -> Self {
         let before = running.settings();
         let edit = Edit::between(&before, &launch.settings());
@@ -62,22 +74,25 @@ impl NextStart {
         }
     }
 
-    pub(super) fn configured(running: &Launch, mut launch: Launch, is_changed: bool) -> Self {
+    /// Describes a start by the built-in supervisor, with the configured `launch`. Unless
+    /// `must_compare` is set, the result has no edit.
+    pub(super) fn configured(running: &Launch, mut launch: Launch, must_compare: bool) -> Self {
         // Settings that name no user must not make a trial run as the daemon's.
         launch.owner = launch.owner.or_else(|| running.owner.clone());
-        if !is_changed {
+        if !must_compare {
             return Self::new(Source::Configuration, &launch.clone(), launch);
         }
-        // A process that was started by hand has the variables of a login session.
-        let variables: BTreeMap<_, _> = running.database_variables().collect();
+        // A process that was started by hand has the variables of a login session. Their absence from
+        // the configuration is not an edit.
+        let database_variables: BTreeMap<_, _> = running.database_variables().collect();
         let mut comparable = running.clone();
         comparable.environment.retain(|name, _| {
-            variables.contains_key(name) || launch.environment.contains_key(name)
+            database_variables.contains_key(name) || launch.environment.contains_key(name)
         });
         Self::new(Source::Configuration, &comparable, launch)
     }
 
-    /// Asks an external process manager.
+    /// Describes a start by systemd or PM2, and returns the notes about it for the operator.
     pub(crate) async fn declared(
         manager: &dyn ProcessManager,
         helper: &Helper,
@@ -90,13 +105,17 @@ impl NextStart {
         })
     }
 
-    /// Whether the edit needs `--allow-drift`, although the process manager reports no drift.
+    /// Whether the edit needs `--allow-drift`, although the daemon's regular check of the process
+    /// manager reports no change. That check sees neither an ecosystem file nor a file that the
+    /// sandbox hides.
     pub(crate) fn is_drift(&self) -> bool {
         !self.edit.is_empty()
             && (self.is_unprobed || matches!(self.source, Source::Ecosystem { .. }))
     }
 
+    /// Describes the next start of a systemd unit.
     async fn of_unit(mut start: UnitStart, helper: &Helper, running: &Launch) -> (Self, Vec<Note>) {
+        // The root helper can read an environment file that the daemon cannot.
         let is_unprobed = matches!(start.launch, Err(Hidden::UnreadableFile(_)));
         if is_unprobed
             && let Ok(Some(launch)) = helper
@@ -113,13 +132,15 @@ impl NextStart {
         let launch = start.launch.unwrap_or_else(|_| running.clone());
         let mut next = Self::new(Source::Unit(start.unit), running, launch);
         next.is_unprobed = is_unprobed;
-        // systemd may have expanded a variable into an argument.
+        // The description quotes arguments, into which systemd may have expanded a secret variable. The
+        // values of the variables are therefore masked, apart from those that name a directory.
         let values = running
             .database_variables()
             .chain(next.launch.database_variables())
             .filter(|(name, _)| !name.ends_with("_DIRECTORY"))
             .map(|(_, value)| value.as_str());
         next.description = next.description.map(|text| mask_values(&text, values));
+        // A changed unit setting or input file is known only by its digest, so it can only be named.
         if !start.changed_inputs.is_empty() {
             let inputs = start.changed_inputs.join(" and ");
             next.description = Some(format!("with a changed {inputs}"));
@@ -127,12 +148,16 @@ impl NextStart {
         (next, notes)
     }
 
+    /// Describes the next start of a PM2 application: the settings that PM2 has `stored`, plus any
+    /// edit of the ecosystem file.
     async fn of_app(stored: StoredApp, helper: &Helper, running: &Launch) -> (Self, Vec<Note>) {
         let (source, edit, mut notes) = match ecosystem::find_edit(&stored, helper).await {
             Ok(found) => found,
             Err(note) => (Source::Unknown, Edit::default(), vec![note]),
         };
-        notes.extend((!stored.is_direct).then_some(Note::Hidden(Hidden::Wrapper)));
+        if !stored.is_direct {
+            notes.push(Note::Hidden(Hidden::Wrapper));
+        }
         let next = Self {
             source,
             launch: stored.launch(running, &edit),
@@ -144,35 +169,37 @@ impl NextStart {
         (next, notes)
     }
 
-    /// Refuses a change that would take the database away from its clients or its data.
+    /// Refuses an edit that would take the database away from its clients or its data: another port,
+    /// or another data directory. Aegis may get its first data directory.
     pub(crate) async fn check(
         &self,
         running: &Launch,
         is_aegis: bool,
         helper: &Helper,
     ) -> Result<(), Refusal> {
-        let [before, after] = [self.before.clone(), self.before.with(&self.edit)].map(|mut it| {
-            // Another database may give the short flags a different meaning.
-            it.arguments
-                .retain(|word| is_aegis || !matches!(word.split('=').next(), Some("-p" | "-d")));
-            CommandLine::parse(&it.arguments)
-        });
+        let before = parse_flags(self.before.clone(), is_aegis);
+        let after = parse_flags(self.before.with(&self.edit), is_aegis);
+
         let default_port = || is_aegis.then(|| DEFAULT_PORT.to_owned());
-        let [from, to] = [before.port, after.port].map(|it| it.or_else(default_port));
-        if let Some((from, to)) = from.zip(to).filter(|(from, to)| from != to) {
+        if let Some(from) = before.port.or_else(default_port)
+            && let Some(to) = after.port.or_else(default_port)
+            && from != to
+        {
             return Err(Refusal::Port { from, to });
         }
-        let from = before.data_dir.map(|it| running.working_dir.join(it));
-        let to = after.data_dir.map(|it| self.launch.working_dir.join(it));
-        match (from, to) {
-            (Some(from), to) if !to.as_ref().is_some_and(|to| is_same_directory(&from, to)) => {
-                Err(Refusal::DataDir { from, to })
-            }
-            (None, Some(path)) if is_aegis => self.check_new_directory(path, helper).await,
-            _ => Ok(()),
+
+        let old_dir = before.data_dir.map(|it| running.working_dir.join(it));
+        let new_dir = after.data_dir.map(|it| self.launch.working_dir.join(it));
+        match (old_dir, new_dir) {
+            (Some(from), Some(to)) if is_same_directory(&from, &to) => Ok(()),
+            (Some(from), to) => Err(Refusal::DataDir { from, to }),
+            (None, Some(first)) if is_aegis => self.check_new_directory(first, helper).await,
+            (None, _) => Ok(()),
         }
     }
 
+    /// Refuses a first data directory that already has files, or that the database's user cannot
+    /// write to.
     async fn check_new_directory(&self, path: PathBuf, helper: &Helper) -> Result<(), Refusal> {
         let location = Location::bare(path.clone(), &self.launch);
         match helper.run(Job::InspectNewDirectory(location)).await? {
@@ -186,6 +213,17 @@ impl NextStart {
     }
 }
 
+/// Parses the arguments as Aegis's flags. For another database, it ignores the short forms of `--port`
+/// and `--data-dir`, which may mean something else there.
+fn parse_flags(mut settings: LaunchSettings, is_aegis: bool) -> CommandLine {
+    if !is_aegis {
+        let is_short_flag = |word: &str| matches!(word.split('=').next(), Some("-p" | "-d"));
+        settings.arguments.retain(|word| !is_short_flag(word));
+    }
+    CommandLine::parse(&settings.arguments)
+}
+
+/// Whether both paths lead to one directory, possibly through symbolic links.
 pub(super) fn is_same_directory(one: &Path, other: &Path) -> bool {
     one == other || resolve_install_path(one) == resolve_install_path(other)
 }

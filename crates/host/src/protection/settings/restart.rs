@@ -1,4 +1,13 @@
-//! Gives PM2 an edit, or takes it back, around a restart. `EditPhase` makes the decisions.
+//! Applies an edit of the database's settings at a restart, or undoes it in a rollback.
+//!
+//! An *edit* is an operator's change to the database's arguments or variables, which `staging` has
+//! recorded as `Staged`. systemd and the built-in supervisor read their settings themselves. PM2
+//! does not reread its *ecosystem file*, so the daemon passes the edit to it, and saves it in PM2's
+//! list for the next boot.
+//!
+//! `EditPhase`, in the `node` crate, decides whether a rollback undoes the edit. It does so only if
+//! clients have been shut out ever since the edit was applied (the *fence*), because reverting a
+//! setting such as the data directory would hide what they wrote.
 
 use aegis_updates_host_managers::ServiceChange;
 use aegis_updates_model::base::digest::Digest;
@@ -14,19 +23,24 @@ use crate::helper::Job;
 
 impl StartSettings {
     /// Chooses the settings with which `binary` starts. Runs before each stop and each start.
+    ///
+    /// `work` is the plan's current order for this host, if any. A failure to save the settings fails
+    /// an update, but not a rollback.
     pub(crate) async fn select(
         &self,
         work: Option<&Work>,
         binary: Digest,
         moment: Moment,
     ) -> Result<(), Failure> {
+        // Forget the edit that was chosen for an earlier start.
         self.site.process.set_edit(Edit::default());
         let Err(why) = self.try_select(work, binary, moment).await else {
             return Ok(());
         };
-        if work.is_some_and(|it| {
+        let is_update_in_progress = work.is_some_and(|it| {
             !it.is_answered() && Direction::of(work, it.intent.plan, binary) == Direction::Forward
-        }) {
+        });
+        if is_update_in_progress {
             return Err(Refusal::NotSaved(why).into());
         }
         // A full disk must not keep a rollback from starting the database.
@@ -34,6 +48,8 @@ impl StartSettings {
         Ok(())
     }
 
+    /// Advances the staged edit's phase and, under PM2, hands over the edit or its reverse. Does
+    /// nothing unless `moment` is the one at which the settings are chosen for this direction.
     async fn try_select(
         &self,
         work: Option<&Work>,
@@ -48,18 +64,30 @@ impl StartSettings {
         if !direction.is_due(moment) {
             return Ok(());
         }
-        staged.phase = staged
-            .phase
-            .at_restart(direction, self.site.control().fence());
+        let fence = self.site.control().fence();
+        staged.phase = staged.phase.at_restart(direction, fence);
         staged.was_tried |= direction == Direction::Forward;
-        let (next, undo) = (staged.next.clone(), staged.undo.clone());
-        let (app, edit, baseline) = match (next.source, &staged.phase) {
-            (Source::Ecosystem { app, current, .. }, _) if direction == Direction::Forward => {
-                (app, next.edit, current)
-            }
-            (Source::Ecosystem { app, earlier, .. }, EditPhase::Restoring) => (app, undo, earlier),
-            _ => return state.persist().await,
+
+        let Source::Ecosystem {
+            app,
+            earlier,
+            current,
+            ..
+        } = staged.next.source.clone()
+        else {
+            // Only PM2 has to be told about the settings.
+            return state.persist().await;
         };
+        // The baseline is the version of the ecosystem file against which the next edit is found.
+        let (edit, baseline) = if direction == Direction::Forward {
+            (staged.next.edit.clone(), current)
+        } else if staged.phase == EditPhase::Restoring {
+            (staged.undo.clone(), earlier)
+        } else {
+            // The edit was never applied, or this rollback has to keep it.
+            return state.persist().await;
+        };
+        // This comes before the writes, so that a rollback gets its settings even on a full disk.
         self.site.process.set_edit(edit.clone());
         state.persist().await?;
         if !edit.is_empty() {
@@ -69,25 +97,35 @@ impl StartSettings {
         set_baseline(&self.site.helper, &baseline).await
     }
 
-    /// Records that the database is healthy outside a restart. The next call repeats a failure.
+    /// Advances the edit's phase after the restarted database was seen healthy. For example, an edit
+    /// becomes permanent once clients can reach the database.
+    ///
+    /// The caller repeats this, so a busy or unwritable state file only postpones the change.
     pub(crate) async fn settle(&self) {
-        let settled = |it: &Staged| it.phase.when_healthy(self.site.control().fence().as_ref());
-        let is_due = |it: &Staged| {
-            !matches!(it.phase, EditPhase::Staged | EditPhase::Kept) && settled(it) != it.phase
+        let healthy_phase = |staged: &Staged| {
+            let fence = self.site.control().fence();
+            staged.phase.when_healthy(fence.as_ref())
         };
+        let would_change = |staged: &Staged| {
+            let is_at_rest = matches!(staged.phase, EditPhase::Staged | EditPhase::Kept);
+            !is_at_rest && healthy_phase(staged) != staged.phase
+        };
+        // Most calls change nothing, which the copy in memory shows without taking the lock.
         let published = self.state_file.published();
-        if !published.is_some_and(|it| it.settings.as_ref().is_some_and(is_due)) {
+        if !published.is_some_and(|it| it.settings.as_ref().is_some_and(would_change)) {
             return;
         }
         if let Ok(Some(mut state)) = self.state_file.try_lock().await
             && let Some(staged) = &mut state.settings
         {
-            staged.phase = settled(staged);
+            staged.phase = healthy_phase(staged);
             let _ = state.persist().await;
         }
     }
 
-    /// Returns `ManagerStatus::changed_settings`.
+    /// Describes the edit with which `work` starts the database, as a possible cause of a failure.
+    /// Such a failure does not quarantine the release. Returns `None` if there is no edit, or if
+    /// `work` is a rollback that undoes it.
     pub(crate) fn changed_settings(&self, work: &Work) -> Option<String> {
         let state = self.state_file.published()?;
         let staged = state
@@ -95,6 +133,7 @@ impl StartSettings {
             .as_ref()
             .filter(|it| it.plan == work.intent.plan)?;
         let is_undone = match staged.next.source {
+            // The daemon never reverts a systemd unit.
             Source::Unit(_) => false,
             Source::Ecosystem { .. } => work.is_rollback() && staged.phase != EditPhase::Kept,
             Source::Unknown | Source::Configuration => work.is_rollback(),
@@ -102,7 +141,7 @@ impl StartSettings {
         staged.next.suspicion().filter(|_| !is_undone)
     }
 
-    /// Removes the values of the newest edit from the database's output.
+    /// Removes the values of the newest edit, which may be secrets, from the database's output.
     pub(crate) fn redact(&self, text: &str) -> String {
         let state = self.state_file.published();
         let staged = state.as_ref().and_then(|it| it.settings.as_ref());

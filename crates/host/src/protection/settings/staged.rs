@@ -1,4 +1,11 @@
 //! The stored record of the settings with which the newest plan starts the database.
+//!
+//! An *edit* is a change that an operator has made to the database's arguments or variables, and
+//! that the running process does not have yet. A plan *stages* it before the restart: it records
+//! the edit and how to undo it, so that a rollback also works after a restart of the daemon.
+//!
+//! Under PM2, the settings are in an *ecosystem file*. The host finds an edit of it by comparing
+//! the file with a stored earlier version, the *baseline*.
 
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::settings::Edit;
@@ -10,18 +17,20 @@ use super::next::{NextStart, Source};
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Staged {
     pub(super) plan: PlanId,
-    /// The plan has `--allow-drift`. Only its staging intent says so, and later steps read it here.
+    /// The plan has `--allow-drift`, which permits the edit. Only the cluster's order to stage the
+    /// plan includes that option, so later steps read it here.
     pub(super) allows_drift: bool,
     /// The plan has restarted the database, so a further attempt is a retry.
     pub(super) was_tried: bool,
     pub(super) next: NextStart,
+    /// Whether the edit is still to be applied, is applied, or is being undone.
     pub(super) phase: EditPhase,
-    /// Restores the settings with which the database last served.
+    /// The reverse edit, which restores the settings with which the database last served.
     pub(super) undo: Edit,
 }
 
 impl Staged {
-    /// `replaced` is the previous record, of this plan or an earlier one.
+    /// Stages the edit in `next`. `replaced` is the previous record, possibly of an earlier plan.
     pub(super) fn new(
         plan: PlanId,
         allows_drift: bool,
@@ -46,12 +55,13 @@ impl Staged {
         staged
     }
 
-    /// Makes a rollback also undo the edit of an `attempt` after which the database never served.
-    /// Otherwise it would return to that attempt's settings, which may be what made it fail.
+    /// Makes a rollback also undo the edit of an earlier `attempt`, after which the database never
+    /// served. The rollback would otherwise return to that attempt's settings, which may be what
+    /// made it fail.
     fn inherit_undo(&mut self, attempt: &Self) {
         self.phase = attempt.phase.clone();
         self.undo = self.undo.clone().followed_by(attempt.undo.clone());
-        // The rollback also resets the baseline against which later edits of PM2's file are found.
+        // The rollback must also return to the baseline from before that attempt.
         if let Source::Ecosystem {
             earlier: baseline, ..
         } = &mut self.next.source

@@ -1,9 +1,16 @@
 //! Decides whether a plan may start the database with its next settings, and records them.
+//!
+//! The settings are the database's arguments and variables. An *edit* is a change that an operator
+//! has made to them, and that the running process does not have yet. *Drift* is an edit that needs
+//! `--allow-drift`, because it was made outside aegis-updates.
+//!
+//! To *stage* the settings is to check them and store them as `Staged`. The *rehearsal* then tries
+//! them on a copy of the data, and the restart applies them.
 
 use std::collections::BTreeMap;
 
 use aegis_updates_host_managers::{Declared, Hidden};
-use aegis_updates_host_os::{Launch, run_blocking};
+use aegis_updates_host_os::Launch;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
 
@@ -13,21 +20,23 @@ use super::next::{NextStart, Source};
 use super::staged::Staged;
 use crate::protection::state_file::StateGuard;
 
-/// What determines how a plan treats the next settings.
+/// The facts about the plan and the database that determine how an edit is treated.
 #[derive(Clone, Copy)]
 struct Conditions {
     allows_drift: bool,
     skips_rehearsal: bool,
+    /// The plan restarts the same binary, usually in order to apply an edit.
     is_restart_plan: bool,
-    /// The host understands only Aegis's flags.
+    /// The database is Aegis, the only one whose flags the host understands.
     is_aegis: bool,
 }
 
 impl StartSettings {
-    /// Checks and records the settings of the task's start, and returns the findings for the operator.
+    /// Checks and records the settings of the task's start, and returns the findings for the
+    /// operator.
     ///
-    /// It runs before the rehearsal, and again before the stop, because the operator can edit a unit in
-    /// between. The second run changes nothing if the rehearsed settings still apply.
+    /// It runs before the rehearsal, and again before the stop, because the operator can make an
+    /// edit in between. The second run changes nothing if the rehearsed settings still apply.
     pub(in crate::protection) async fn stage(
         &self,
         state: &mut StateGuard<'_>,
@@ -64,25 +73,9 @@ impl StartSettings {
             return Ok(Vec::new());
         }
 
-        let mut findings = Vec::new();
-        if next.description.is_some() {
-            findings.push(next.to_string());
-        }
-        for note in notes {
-            findings.extend(conditions.judge(note)?);
-        }
-        if conditions.must_check(&next) {
-            next.check(&running, conditions.is_aegis, &self.site.helper)
-                .await?;
-        }
-        if !conditions.can_rehearse(&next) {
-            // The trials use the running process's settings instead.
-            next.launch = running;
-            if next.description.is_some() {
-                findings.push(Note::Hidden(Hidden::UnknownFlags).to_string());
-            }
-        }
-
+        let findings = self
+            .check_next(conditions, &mut next, notes, running)
+            .await?;
         let staged = Staged::new(
             intent.plan,
             conditions.allows_drift,
@@ -99,9 +92,41 @@ impl StartSettings {
         Ok(findings)
     }
 
-    /// Whether PM2 can get exactly the rehearsed edit, even if its ecosystem file has changed again.
+    /// Refuses the `next` settings if the plan must not apply them, and otherwise returns the findings
+    /// about them. If they cannot be rehearsed, it makes the rehearsal use the `running` ones.
+    async fn check_next(
+        &self,
+        conditions: Conditions,
+        next: &mut NextStart,
+        notes: Vec<Note>,
+        running: Launch,
+    ) -> Result<Vec<String>, Refusal> {
+        let has_edit = next.description.is_some();
+        let mut findings = Vec::new();
+        if has_edit {
+            findings.push(next.to_string());
+        }
+        for note in notes {
+            findings.extend(conditions.judge(note)?);
+        }
+        if conditions.must_keep_port_and_data_dir(next) {
+            next.check(&running, conditions.is_aegis, &self.site.helper)
+                .await?;
+        }
+        if !conditions.can_rehearse(next) {
+            next.launch = running;
+            if has_edit {
+                findings.push(Note::Hidden(Hidden::UnknownFlags).to_string());
+            }
+        }
+        Ok(findings)
+    }
+
+    /// Whether PM2 can still be given exactly the rehearsed edit. A later change to its ecosystem
+    /// file is then ignored, because PM2 gets the edit from the daemon and does not read the file.
     ///
-    /// A retry reads the file again, because the operator may have corrected it.
+    /// This is false for a retry, which must read the file again because the operator may have
+    /// corrected it.
     async fn pm2_can_apply(&self, rehearsed: &Staged, running: &Launch) -> Result<bool, Refusal> {
         if rehearsed.was_tried || !rehearsed.is_ecosystem() {
             return Ok(false);
@@ -112,60 +137,29 @@ impl StartSettings {
         // If the undo would change nothing, PM2 still has the values that the edit replaces.
         Ok(stored.settings.with(&rehearsed.undo) == stored.settings)
     }
-}
 
-impl Conditions {
-    /// Turns a note into a refusal or a finding. Returns `None` if it does not concern this plan.
-    fn judge(self, note: Note) -> Result<Option<String>, Refusal> {
-        match note {
-            Note::Hidden(why @ Hidden::MissingFile(_)) => Err(Refusal::CannotStart(why)),
-            // The plan asks for edits that cannot be read. Any other plan keeps PM2's settings.
-            Note::NotEvaluated { .. } | Note::UnreadableBaseline(_) if self.allows_drift => {
-                Err(Refusal::NotEvaluated(note))
-            }
-            // These settings would not have been rehearsed anyway.
-            Note::Hidden(_) if !self.is_aegis || self.skips_rehearsal => Ok(None),
-            _ if note.concerns_only_restarts() && !self.is_restart_plan => Ok(None),
-            _ => Ok(Some(note.for_finding())),
-        }
-    }
-
-    /// Whether an edit of the port or the data directory is refused.
-    ///
-    /// Under the built-in supervisor, only a plan can apply new settings. `--skip-rehearsal` therefore
-    /// waives the check there, or such a node could never change either.
-    fn must_check(self, next: &NextStart) -> bool {
-        next.source != Source::Configuration || !self.skips_rehearsal
-    }
-
-    /// For a database other than Aegis, an edit is rehearsed only if it is in the daemon's own configuration.
-    fn can_rehearse(self, next: &NextStart) -> bool {
-        self.is_aegis || next.source == Source::Configuration
-    }
-}
-
-impl StartSettings {
-    /// Reads the next settings from the configuration under the built-in supervisor, and otherwise from
-    /// the process manager.
+    /// Reads the settings of the next start, and compares them with the `running` ones. They come
+    /// from the daemon's configuration if it supervises the database itself, and otherwise from
+    /// systemd or PM2.
     pub(super) async fn next_start(
         &self,
         running: &Launch,
     ) -> Result<(NextStart, Vec<Note>), Refusal> {
-        let read = self.site.configured_launch.clone();
-        let Some(launch) = run_blocking(move || read()).await else {
+        let Some(launch) = self.site.read_configured_launch().await else {
             return Ok(NextStart::declared(&*self.site.process, &self.site.helper, running).await?);
         };
         // Aegis's arguments can always be compared with the configured ones. Another database may overwrite
         // its own while it runs, so they are compared only if the supervisor reports a change.
         let status = self.site.process.manager_status().await;
-        let must_compare = status.pending_changes.or(status.drift).is_some()
-            || self.site.adapter.as_aegis().is_ok();
+        let reports_change = status.pending_changes.is_some() || status.drift.is_some();
+        let must_compare = reports_change || self.site.adapter.as_aegis().is_ok();
         let next = NextStart::configured(running, launch, must_compare);
         Ok((next, Vec::new()))
     }
 
-    /// Stores the settings of the running process, and returns the environment of the next start, or else
-    /// the best known one.
+    /// Returns the variables with which to test a newly fetched binary: those of the next start if
+    /// they can be read, else those of the last start, else none. It also records the running
+    /// process's settings.
     pub(crate) async fn discover_environment(&self) -> BTreeMap<String, String> {
         let running = async {
             let mut state = self.state_file.lock().await.ok()?;
@@ -175,7 +169,42 @@ impl StartSettings {
         let Some(running) = running.await else {
             return BTreeMap::new();
         };
-        let next = self.next_start(&running).await;
-        next.map_or(running.environment, |(next, _)| next.launch.environment)
+        match self.next_start(&running).await {
+            Ok((next, _notes)) => next.launch.environment,
+            Err(_) => running.environment,
+        }
+    }
+}
+
+impl Conditions {
+    /// Turns a note into a refusal or a finding. Returns `None` if it does not concern this plan.
+    fn judge(self, note: Note) -> Result<Option<String>, Refusal> {
+        match note {
+            Note::Hidden(why @ Hidden::MissingFile(_)) => Err(Refusal::CannotStart(why)),
+            // `--allow-drift` asks for the ecosystem file's edits, but they cannot be read. A plan
+            // without it can go on, and keeps the settings that PM2 has.
+            Note::NotEvaluated { .. } | Note::UnreadableBaseline(_) if self.allows_drift => {
+                Err(Refusal::NotEvaluated(note))
+            }
+            // It does not matter that the next settings are unknown, if they are not rehearsed.
+            Note::Hidden(_) if !self.is_aegis || self.skips_rehearsal => Ok(None),
+            _ if note.concerns_only_restarts() && !self.is_restart_plan => Ok(None),
+            _ => Ok(Some(note.for_finding())),
+        }
+    }
+
+    /// Whether an edit of the port or the data directory is refused.
+    ///
+    /// If the daemon itself supervises the database (`Source::Configuration`), only a plan can
+    /// apply new settings. `--skip-rehearsal` then waives the check, because such a node could
+    /// otherwise never change its port or its directory.
+    fn must_keep_port_and_data_dir(self, next: &NextStart) -> bool {
+        next.source != Source::Configuration || !self.skips_rehearsal
+    }
+
+    /// Whether the rehearsal may use the next settings. Another database's flags could name a
+    /// directory outside the sandbox, so they are trusted only in the daemon's own configuration.
+    fn can_rehearse(self, next: &NextStart) -> bool {
+        self.is_aegis || next.source == Source::Configuration
     }
 }

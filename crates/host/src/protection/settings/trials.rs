@@ -1,7 +1,12 @@
 //! Chooses the settings of each binary in a trial, and runs the trials that only an edit needs.
+//!
+//! A *trial* runs database binaries in a sandbox, on a scratch copy of the data. The task's
+//! *target* is the binary that the plan will start. An *edit* is an operator's change to the
+//! database's arguments or variables that the running process does not have yet. A trial predicts
+//! the real restart only if each binary gets the settings (`Launch`) that it would really get.
 
 use aegis_updates_host_database::aegis::with_data_dir;
-use aegis_updates_host_os::{Launch, run_blocking};
+use aegis_updates_host_os::Launch;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::layout::Storage;
@@ -21,31 +26,39 @@ use crate::helper::trial::Step;
 use crate::protection::session::Session;
 
 impl Session<'_> {
-    /// Returns the settings of `binary` in a trial: those of its next start for the task's target,
-    /// and those that it ran with for any other.
+    /// Returns the settings of `binary` in a trial on `files`. The target normally gets those of its
+    /// next start, and any other binary those that it last ran with.
     pub(in crate::protection) async fn trial_launch(
         &self,
         task: &DataTask,
         files: &Files,
         binary: Digest,
     ) -> Result<Launch, DataError> {
-        let read = self.site.configured_launch.clone();
-        let configured = run_blocking(move || read()).await;
-        let last = self.state.last_launch().or(configured.as_ref());
-        let last = last.ok_or_else(|| {
-            DataError::unavailable("this host has never seen how the database is started")
-        })?;
+        // This is `Some` only if the daemon itself supervises the database.
+        let configured = self.site.read_configured_launch().await;
+        let Some(latest) = self.state.last_launch().or(configured.as_ref()) else {
+            let why = "this host has never seen how the database is started";
+            return Err(DataError::unavailable(why));
+        };
         let recorded = self.state.launch_of(binary);
-        let own = recorded.filter(|it| self.is_isolated(it)).unwrap_or(last);
-        // After a restart on the same binary, the copy shows what the previous settings read.
-        let is_control = self.is_comparison && *files != Files::Live;
-        let launch = match &self.state.settings {
-            _ if binary != task.target => own.clone(),
-            _ if task.is_rollback && configured.is_some() => own.clone(),
-            _ if task.is_rollback => self.rollback_launch(task, own, last).await,
-            _ if is_control => own.clone(),
-            Some(staged) => staged.next.launch.clone(),
-            None => last.clone(),
+        let own = recorded.filter(|it| self.is_isolated(it)).unwrap_or(latest);
+
+        let launch = if binary != task.target {
+            own.clone()
+        } else if task.is_rollback {
+            match configured {
+                // The built-in supervisor gives the old binary its own settings back.
+                Some(_) => own.clone(),
+                None => self.rollback_launch(task, own, latest).await,
+            }
+        } else if self.is_comparison && *files != Files::Live {
+            // The check after a restart uses a copy as its reference. If the binary has stayed the
+            // same, that trial must show what it read with the previous settings.
+            own.clone()
+        } else if let Some(staged) = &self.state.settings {
+            staged.next.launch.clone()
+        } else {
+            latest.clone()
         };
         if !self.is_isolated(&launch) {
             return Err(DataError::failed(
@@ -55,42 +68,50 @@ impl Session<'_> {
         Ok(launch)
     }
 
-    /// The sandbox covers only the current data directory, so a trial must not name another.
+    /// Whether `launch` uses the current data directory. The sandbox replaces only that one with the
+    /// scratch copy, so a trial with any other directory could write to real files.
     fn is_isolated(&self, launch: &Launch) -> bool {
-        let both = self
-            .site
-            .location_of(Some(launch))
-            .zip(self.state.location());
-        both.is_some_and(|(named, current)| is_same_directory(&named.path, &current.path))
+        match (self.site.location_of(Some(launch)), self.state.location()) {
+            (Some(named), Some(current)) => is_same_directory(&named.path, &current.path),
+            _ => false,
+        }
     }
 
-    /// Returns the settings with which an external manager starts the target of a rollback.
-    async fn rollback_launch(&self, task: &DataTask, own: &Launch, last: &Launch) -> Launch {
-        let staged = self.state.settings.as_ref().filter(|it| it.is_ecosystem());
-        let phase = staged.map(|it| {
-            it.phase
-                .at_restart(Direction::Back, self.site.control().fence())
+    /// Returns the settings with which systemd or PM2 will start the target of a rollback. `own` are
+    /// those that this binary last ran with, and `latest` those of the database's last start.
+    async fn rollback_launch(&self, task: &DataTask, own: &Launch, latest: &Launch) -> Launch {
+        // Only an edit of PM2's ecosystem file can be undone by the rollback.
+        let undoes_edit = self.state.settings.as_ref().is_some_and(|staged| {
+            staged.is_ecosystem()
+                && staged
+                    .phase
+                    .at_restart(Direction::Back, self.site.control().fence())
+                    == EditPhase::Restoring
         });
-        if phase == Some(EditPhase::Restoring) {
+        if undoes_edit {
             return own.clone();
         }
-        let declared = match self.site.process.declared(last).await {
-            _ if self.site.adapter.as_aegis().is_err() => None,
-            Ok(declared) => declared.into_launch(last),
-            Err(_) => None,
+        // Otherwise the process manager uses the settings that it has now. A trial uses them only for
+        // Aegis, because the host cannot tell which directories another database's flags name.
+        let declared = match self.site.process.declared(latest).await {
+            Ok(declared) if self.site.adapter.as_aegis().is_ok() => declared.into_launch(latest),
+            _ => None,
         };
-        // An automatic rollback has no operator to correct the unit first.
+        // Settings with another data directory make the caller fail. That must not block an automatic
+        // rollback, which has no operator to revert the edit first.
+        let is_automatic = task.policy.recovery;
         declared
-            .filter(|it| !task.policy.recovery || self.is_isolated(it))
-            .unwrap_or_else(|| last.clone())
+            .filter(|it| !is_automatic || self.is_isolated(it))
+            .unwrap_or_else(|| latest.clone())
     }
 
+    /// Returns the next start if the task applies an edit in it. A rollback applies none.
     fn changed_start(&self, task: &DataTask) -> Option<&NextStart> {
         let next = &self.state.settings.as_ref()?.next;
-        Some(next).filter(|it| !task.is_rollback && !it.edit.is_empty())
+        (!task.is_rollback && !next.edit.is_empty()).then_some(next)
     }
 
-    /// Removes the values of the staged edit from a binary's output.
+    /// Removes the values of the edit, which may be secrets, from a binary's output.
     pub(in crate::protection) fn redact(&self, output: String) -> String {
         match &self.state.settings {
             Some(staged) => staged.next.edit.redact(&output),
@@ -98,7 +119,8 @@ impl Session<'_> {
         }
     }
 
-    /// Adds the edit to a refusal that it may have caused.
+    /// Converts an objection of the data checks into the plan's failure. If a trial with an edit
+    /// has not started or has read too little, the message names the edit as a possible cause.
     pub(in crate::protection) fn explain(&self, task: &DataTask, objection: Objection) -> Failure {
         let is_from_trial = match &objection {
             Objection::DoesNotStart { .. } | Objection::Failed(DataError::Blind { .. }) => true,
@@ -115,8 +137,12 @@ impl Session<'_> {
         failure
     }
 
-    /// Tries what the rehearsal of the data has not: a database without files, and the old binary with
-    /// the new settings. Returns a note for the operator.
+    /// Runs the two trials of an edit that the rehearsal of the data does not include:
+    ///
+    /// 1. The target of a database without a data directory, which has no data to rehearse. The
+    ///    plan is refused if it does not start.
+    /// 2. The old binary with the new settings, which is what a later rollback starts. A failure is
+    ///    returned as a warning for the operator.
     pub(in crate::protection) async fn try_settings(
         &self,
         task: &DataTask,
@@ -131,11 +157,14 @@ impl Session<'_> {
                 return Err(Objection::DoesNotStart { detail });
             }
         }
-        // The built-in supervisor gives the old binary its own settings back.
-        let old = match self.state.records.writer() {
-            Some(old) if old != task.target && next.source != Source::Configuration => old,
-            _ => return Ok(None),
+        // The old binary is the one that wrote the data.
+        let Some(old) = self.state.records.writer() else {
+            return Ok(None);
         };
+        // Under the built-in supervisor, it gets its own settings back.
+        if old == task.target || next.source == Source::Configuration {
+            return Ok(None);
+        }
         let advice = next.source.rollback_advice();
         let note = match self.start_failure(task, old, &next.launch).await {
             Ok(failure) => failure.map(|detail| Note::OldBinaryFails { detail, advice }),
@@ -144,7 +173,8 @@ impl Session<'_> {
         Ok(note.map(|it| it.to_string()))
     }
 
-    /// Starts a binary in the sandbox, and returns how it failed, if it did.
+    /// Starts a binary in the sandbox. Returns how it failed, or `None` if it started. An error
+    /// means that the trial could not run.
     async fn start_failure(
         &self,
         task: &DataTask,
@@ -154,6 +184,7 @@ impl Session<'_> {
         let release = self.find_release(binary).await?;
         let (location, launch) = match self.state.location() {
             Some(location) if self.is_isolated(launch) => (location, launch.clone()),
+            // There is no data to copy, or `launch` names another directory, so an empty one is used.
             _ => (
                 Location::bare(EMPTY_DATA_DIR.into(), launch),
                 with_data_dir(launch, EMPTY_DATA_DIR),
