@@ -1,4 +1,7 @@
-//! Lists and deletes this host's copies of the data directory for an operator.
+//! Lists and deletes this host's copies of the data directory, at an operator's request.
+//!
+//! The host makes a *copy* while the database is stopped for a restart, so that a rollback can
+//! restore the files. Only the root helper, a privileged child process, can delete one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +15,7 @@ use super::state::State;
 use crate::helper::Job;
 use crate::helper::file_jobs::{FileJob, Location};
 
+/// The copies of one node.
 pub struct Catalog {
     pub adapter: Arc<Adapter>,
     pub helper: Helper,
@@ -30,6 +34,8 @@ pub enum Error {
 }
 
 impl Catalog {
+    /// Returns the data directory, near which the copies are stored. It is `None` if neither the
+    /// configuration nor the database's last known arguments name one.
     fn location(&self, state: &State) -> Option<Location> {
         let (configured, launch) = (self.data_dir.as_ref(), state.last_launch());
         Location::find(&self.adapter, configured, launch, &self.helper.directory)
@@ -38,14 +44,22 @@ impl Catalog {
     /// Returns the copies, oldest first.
     pub async fn list(&self) -> Result<Vec<CopyInfo>, Error> {
         match self.location(&State::load(&self.helper).await?) {
-            Some(location) => Ok(self.helper.list_copies(location, false).await?),
+            Some(location) => {
+                let is_known_empty = false;
+                Ok(self.helper.list_copies(location, is_known_empty).await?)
+            }
             None => Ok(Vec::new()),
         }
     }
 
-    /// Deletes every copy that is not held or needed, because the node is leaving its cluster.
+    /// Deletes the copies when the node leaves its cluster, apart from those that an unfinished
+    /// restart needs, and the *held* ones.
+    ///
+    /// A held copy never expires, because it may contain lost data or a rollback may have to
+    /// restore it.
     pub async fn delete_unheld(&self) -> Result<(), Error> {
         let records = State::load(&self.helper).await?.records;
+        // Any copies are then from an earlier installation, and what they contain is unknown.
         if !records.has_made_copies() {
             return Ok(());
         }
@@ -57,16 +71,17 @@ impl Catalog {
         Ok(())
     }
 
+    /// Deletes one copy, even a held one. Refuses if the restart in progress may still restore it.
     pub async fn delete(&self, id: CopyId) -> Result<(), Error> {
         let exists = self.list().await?.iter().any(|copy| copy.id == id);
         let state = State::load(&self.helper).await?;
-        match self.location(&state).filter(|_| exists) {
-            None => Err(Error::NoSuchCopy(id)),
-            Some(_) if state.records.needs(&id) => Err(Error::InUse(id)),
-            Some(location) => {
-                let job = Job::Files(location, FileJob::Delete(id));
-                Ok(self.helper.run(job).await?)
-            }
+        let Some(location) = self.location(&state).filter(|_| exists) else {
+            return Err(Error::NoSuchCopy(id));
+        };
+        if state.records.needs(&id) {
+            return Err(Error::InUse(id));
         }
+        let job = Job::Files(location, FileJob::Delete(id));
+        Ok(self.helper.run(job).await?)
     }
 }

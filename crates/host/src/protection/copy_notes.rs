@@ -1,4 +1,9 @@
-//! What an operator is told about the place of the copies, and about the files that a restore removed.
+//! Writes a plan's notes about the copies of the data directory: where a copy is, when it expires,
+//! and which files a restore has deleted.
+//!
+//! The host makes a *copy* while the database is stopped for a restart, so that a rollback can
+//! restore the files. The *store* is the directory that holds a node's copies. Only the root
+//! helper, a privileged child process, is certain to have access to it.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -16,21 +21,23 @@ use aegis_updates_node::data::procedure::whole_copy_of;
 use super::session::Session;
 use crate::helper::file_jobs::{FileJob, REMOVED_FILE};
 
-/// The cluster state truncates a longer note.
+/// The space for file names in one note. The cluster state would truncate a longer note.
 const NAMES_BYTES_MAX: usize = 280;
 
-/// Paths in the data directory.
+/// The paths that a restore has deleted from the data directory, because its copy did not have
+/// them.
 pub(super) struct Removed(Vec<PathBuf>);
 
 impl fmt::Display for Removed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut bytes = 0;
-        let names = self.0.iter().map(|it| it.to_string_lossy());
-        let names = Vec::from_iter(names.take_while(|name| {
-            bytes += name.len() + 2;
-            bytes <= NAMES_BYTES_MAX
+        const SEPARATOR: &str = ", ";
+        let mut used_bytes = 0;
+        let all_names = self.0.iter().map(|path| path.to_string_lossy());
+        let names = Vec::from_iter(all_names.take_while(|name| {
+            used_bytes += name.len() + SEPARATOR.len();
+            used_bytes <= NAMES_BYTES_MAX
         }));
-        let listed = names.join(", ");
+        let listed = names.join(SEPARATOR);
         write!(f, "the restore removed what its copy lacks: {listed}")?;
         match self.0.len() - names.len() {
             0 => Ok(()),
@@ -39,7 +46,8 @@ impl fmt::Display for Removed {
     }
 }
 
-/// Omits the part of a store's name that differs between the nodes.
+/// Returns a store's path with `*` in place of the `@…` suffix, which differs between nodes. A plan
+/// can then name one location for all of them.
 fn store_pattern(store: &Path) -> String {
     let name = store.file_name().unwrap_or_default().to_string_lossy();
     let prefix = name.split('@').next().unwrap_or_default();
@@ -47,17 +55,20 @@ fn store_pattern(store: &Path) -> String {
 }
 
 impl Session<'_> {
+    /// Returns the warnings about the store, for example that it is inside the data directory.
+    /// Returns none if the helper fails.
     pub(super) async fn store_notes(&self) -> Vec<StoreNote> {
         self.file_job(FileJob::Notes).await.unwrap_or_default()
     }
 
-    /// Reports where a copy is and when it expires, unless it is gone.
+    /// Returns a note of where a copy is and when it expires, or `None` if the copy is not found.
     pub(super) async fn describe_copy(&mut self, id: CopyId) -> Option<NodeFinding> {
         let copies = self.copies().await.ok()?;
         let copy = copies.iter().find(|copy| copy.id == id)?;
         let expires = !self.state.records.is_held(copy);
         let data_dir = self.state.location()?.path;
-        // The daemon's sandbox may hide the store, and clients must not wait for the root helper.
+        // If the daemon's sandbox hides the store, the note stays vague. Asking the root helper would
+        // delay the clients, which are still waiting for the restart to end.
         let store = run_blocking(move || store_paths(&data_dir).ok()?.into_iter().next()).await;
         let place = match &store {
             Some(store) => format!("in {}", store.display()),
@@ -75,7 +86,8 @@ impl Session<'_> {
         Some(NodeFinding::new(kind, text))
     }
 
-    /// Returns what restores have removed since the last call.
+    /// Returns the paths that restores have deleted since the last call, and logs them. The root
+    /// helper lists them in a file, which this call consumes.
     pub(super) async fn take_removed(&self) -> Option<Removed> {
         let path = self.site.helper.directory.join(REMOVED_FILE);
         run_blocking(move || {
@@ -83,14 +95,18 @@ impl Session<'_> {
             let all = BTreeSet::from_iter(text.lines().map(Path::new));
             tracing::info!(files = ?all, "a restore removed files that its copy lacks");
             let _ = files::remove_durably(&path);
+            // A deleted directory stands for everything in it.
             let topmost = all.iter().filter(|it| !all.contains(files::parent(it)));
             (!all.is_empty()).then(|| Removed(topmost.map(PathBuf::from).collect()))
         })
         .await
     }
 
-    /// Fails if the `--back-up-data` copy of a rollback's target is set aside. Nothing else shows
-    /// whether that binary can read the data of a database that cannot be counted.
+    /// Fails if a rollback to `target` needs a `--back-up-data` copy that cannot be trusted, because
+    /// another user can write to its store.
+    ///
+    /// This is for a database whose records cannot be counted. The rollback would otherwise find no
+    /// copy and start the old binary on the new binary's files, and no check would show a loss.
     pub(super) async fn check_whole_copy_is_usable(
         &mut self,
         target: Digest,
@@ -98,16 +114,16 @@ impl Session<'_> {
         let Some(location) = self.state.location() else {
             return Ok(());
         };
-        let find = move || {
-            CopyStore::open(&location.path)
-                .ok()?
-                .exposed_copy_of(target)
+        let find_untrusted_copy = move || {
+            let store = CopyStore::open(&location.path).ok()?;
+            store.exposed_copy_of(target)
         };
-        match run_blocking(find).await {
-            Some(note) if whole_copy_of(self, target).await?.is_none() => {
-                Err(DataError::unavailable(note.to_string()))
-            }
-            _ => Ok(()),
+        let Some(warning) = run_blocking(find_untrusted_copy).await else {
+            return Ok(());
+        };
+        match whole_copy_of(self, target).await? {
+            Some(_trusted_copy) => Ok(()),
+            None => Err(DataError::unavailable(warning.to_string())),
         }
     }
 }

@@ -1,5 +1,13 @@
-//! Moves and expires the copies of the data directory, and remembers that there are none. It also
-//! expires the undelivered statements.
+//! Periodically deletes the files that the data checks have kept for a rollback or a repair, once
+//! they expire.
+//!
+//! | Files | What they are |
+//! |---|---|
+//! | Copies | The data directory as it was at a restart. The directory that holds them is the *store* |
+//! | Undelivered statements | Writes from peers that were stored during an outage, and could not be replayed |
+//!
+//! Their age is the sum of the intervals between the checks, so a jump of the clock cannot expire
+//! them.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -19,12 +27,15 @@ use super::statement_expiry::{self, StatementAge};
 /// The least time between two checks for expired copies. Each ages the copies by exactly this much.
 const EXPIRY_INTERVAL_MS: u64 = 600_000;
 
+/// What the daemon keeps in memory between two passes.
 #[derive(Default)]
 pub(super) struct CopyUpkeep {
+    /// `move_store` has run since the daemon started.
     is_store_checked: AtomicBool,
-    /// When the current interval began.
+    /// When the last check for expired files ended, or else when the first pass ran.
     aged_at: Mutex<Option<Instant>>,
-    /// The data directory, from the time that the helper finds no copies of it until one is made.
+    /// The data directory, while it is known to have no copies. The daemon's sandbox may hide the
+    /// store, so without this every empty listing would need a root helper to confirm it.
     without_copies: Mutex<Option<PathBuf>>,
 }
 
@@ -33,11 +44,14 @@ impl CopyUpkeep {
         self.without_copies.locked().as_deref() == Some(data_dir)
     }
 
+    /// Records that `data_dir` has no copies. `None` means that there may be some.
     pub(crate) fn record_empty(&self, data_dir: Option<PathBuf>) {
         *self.without_copies.locked() = data_dir;
     }
 
-    /// Checks the store's place once, and deletes the copies that have expired.
+    /// Does the work that is due. Called every second.
+    ///
+    /// If a step of the data checks is running, the work is left to a later pass.
     pub(crate) async fn run_pass(&self, protector: &Protector) {
         if !self.is_store_checked.load(Ordering::Relaxed)
             && let Ok(Some(session)) = Session::try_begin(protector).await
@@ -49,32 +63,42 @@ impl CopyUpkeep {
         if aged_at.elapsed() < Duration::from_millis(EXPIRY_INTERVAL_MS) {
             return;
         }
-        let Some(session) = Session::try_begin(protector).await.transpose() else {
-            return;
+        let expired = match Session::try_begin(protector).await {
+            Ok(Some(session)) => expire_all(session).await,
+            Ok(None) => return,
+            Err(why) => Err(why),
         };
-        let expire = async {
-            let mut session = session?;
-            let applied = protector.site.link.applied();
-            let are_needed = applied.is_none_or(|it| it.is_plan_active) || protector.is_failing();
-            if let Err(why) = expire_statements(&mut session, are_needed).await {
-                tracing::warn!(%why, "cannot delete the expired undelivered statements");
-            }
-            procedure::expire_copies(&mut session, EXPIRY_INTERVAL_MS, are_needed).await
-        };
-        if let Err(why) = expire.await {
+        if let Err(why) = expired {
             tracing::warn!(%why, "cannot delete the expired copies of the data");
         }
         *self.aged_at.locked() = Some(Instant::now());
     }
 }
 
-/// Ages the undelivered statements. Unless they `are_needed` by an open plan or an unhealthy node, also
-/// deletes them once they have expired.
+/// Ages the statements and the copies by one interval, and deletes those that have expired.
+///
+/// Nothing is deleted while a plan may be active or the node is failing, because a rollback or a
+/// repair may then need it.
+async fn expire_all(mut session: Session<'_>) -> Result<(), DataError> {
+    let cluster_state = session.site.link.applied();
+    let may_have_plan = cluster_state.is_none_or(|it| it.is_plan_active);
+    let are_needed = may_have_plan || session.protector.is_failing();
+    if let Err(why) = expire_statements(&mut session, are_needed).await {
+        tracing::warn!(%why, "cannot delete the expired undelivered statements");
+    }
+    procedure::expire_copies(&mut session, EXPIRY_INTERVAL_MS, are_needed).await
+}
+
+/// Ages the undelivered statements, and deletes them if they have expired, unless they `are_needed`.
 async fn expire_statements(session: &mut Session<'_>, are_needed: bool) -> Result<(), DataError> {
     let control = session.site.control();
     let paths = run_blocking(move || control.undelivered()).await?;
-    let age = StatementAge::next(session.state.statement_age, &paths, EXPIRY_INTERVAL_MS)
-        .filter(|_| !session.protector.has_lost_writes());
+    // They are the only copy of the lost writes, so they age only after an operator has acknowledged
+    // the loss.
+    let age = match session.protector.has_lost_writes() {
+        true => None,
+        false => StatementAge::next(session.state.statement_age, &paths, EXPIRY_INTERVAL_MS),
+    };
     if !are_needed && age.is_some_and(StatementAge::has_expired) {
         run_blocking(move || statement_expiry::delete(&paths)).await?;
     }
@@ -82,14 +106,16 @@ async fn expire_statements(session: &mut Session<'_>, are_needed: bool) -> Resul
     session.state.persist().await
 }
 
-/// Moves the store of copies out of the data directory, if it is there and another place can hold it.
+/// Has the root helper move the store out of the data directory, if it is there and another place
+/// can hold it. Inside, the operator's backups and `chown -R` would include the copies.
 async fn move_store(session: &Session<'_>) {
     let Some(location) = session.state.location() else {
         return;
     };
     let path = location.path.clone();
     let is_inside = run_blocking(move || CopyStore::open(&path).map(|it| it.is_in_data_dir()));
-    // If the daemon's sandbox hides the directory of a database that has run, the helper checks.
+    // The daemon's sandbox may hide the directory. The helper then has to check, unless the database
+    // has never run and so has no copies.
     let has_run = session.state.last_launch().is_some();
     if is_inside.await.unwrap_or(has_run) {
         session.site.helper.tidy_store(location);

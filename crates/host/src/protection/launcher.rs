@@ -1,7 +1,12 @@
-//! Starts the root helper (`crate::helper`) for a job, and reads its result.
+//! Starts the *root helper* (`crate::helper`): a process that does one job for which the daemon
+//! lacks the privileges.
 //!
 //! The daemon's systemd unit forbids namespaces, firewall rules and writes to most directories.
-//! Under systemd the helper is therefore a transient unit.
+//! Under systemd, the helper therefore runs as a transient unit of its own.
+//!
+//! The daemon writes the `Job` to a file and passes its path to the helper, which writes the result
+//! to a file beside it. Typical jobs are to copy the data directory, or to run a *trial*: a test of
+//! binaries on a *scratch copy* of the data. All copies are kept in a directory called the *store*.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder};
@@ -23,7 +28,8 @@ use tokio::process::Command;
 use crate::helper::file_jobs::{FileJob, Location};
 use crate::helper::{Job, owner_prefix, read};
 
-/// How often a job on files is run if its process dies. Each is safe to repeat.
+/// How many times a job on the data files is run if the helper dies without a result. Only these
+/// jobs are retried, and each is safe to repeat.
 const FILE_JOB_ATTEMPTS: usize = 3;
 
 /// Starts helper processes.
@@ -37,13 +43,20 @@ pub struct Helper {
     pub transient_unit: Option<Vec<OsString>>,
 }
 
-/// Deletes a job's files when the caller stops waiting.
+/// The path of a job file. Dropping it deletes the job and its result, even if the caller is
+/// cancelled.
 struct JobFile(PathBuf);
+
+impl JobFile {
+    fn result_path(&self) -> PathBuf {
+        self.0.with_extension("result")
+    }
+}
 
 impl Drop for JobFile {
     fn drop(&mut self) {
         let _ = fs::remove_file(&self.0);
-        let _ = fs::remove_file(self.0.with_extension("result"));
+        let _ = fs::remove_file(self.result_path());
     }
 }
 
@@ -63,14 +76,15 @@ impl Helper {
             _ => 1,
         };
         let file = JobFile(self.write_job(job).await?);
-        let unit = self.transient_unit.as_ref();
-        let wrapper = unit.map(|unit| [&unit[..], &["--wait".into()]].concat());
+        let wrapper = match &self.transient_unit {
+            Some(systemd_run) => [&systemd_run[..], &["--wait".into()]].concat(),
+            None => Vec::new(),
+        };
         loop {
-            let mut command = self.build_command(wrapper.clone().unwrap_or_default(), &file.0);
+            let mut command = self.build_command(&wrapper, &file.0);
             let output = command.stderr(Stdio::piped()).output().await;
             let output = output.map_err(cannot_start)?;
-            let result = json_file::read::<JobDocument<_>>(&file.0.with_extension("result"));
-            if let Some(result) = result? {
+            if let Some(result) = json_file::read::<JobDocument<_>>(&file.result_path())? {
                 return result.content;
             }
             attempts_left -= 1;
@@ -81,8 +95,11 @@ impl Helper {
         }
     }
 
-    /// Lists the copies. The daemon's sandbox may hide them, so the helper confirms an empty list
-    /// unless it `is_known_empty`.
+    /// Lists the copies of the data directory, without starting a helper if possible.
+    ///
+    /// The helper is needed if the daemon cannot read the store, or if an interrupted restore must
+    /// be finished first. It also confirms an empty list, because the daemon's sandbox may hide the
+    /// copies. A caller that has had this confirmed passes `is_known_empty`.
     pub(super) async fn list_copies(
         &self,
         location: Location,
@@ -90,8 +107,10 @@ impl Helper {
     ) -> Result<Vec<CopyInfo>, DataError> {
         let path = location.path.clone();
         let listed = run_blocking(move || {
-            let store = CopyStore::open(&path).ok();
-            let store = store.filter(|store| !store.has_unfinished_restore())?;
+            let store = CopyStore::open(&path).ok()?;
+            if store.has_unfinished_restore() {
+                return None;
+            }
             let copies = store.list().ok()?;
             (is_known_empty || !copies.is_empty()).then_some(copies)
         });
@@ -101,19 +120,21 @@ impl Helper {
         }
     }
 
-    /// Starts a job that outlives the daemon. It is not the daemon's child, because PM2 kills those.
+    /// Starts a job that outlives the daemon, and does not wait for it. The helper is detached,
+    /// because PM2 kills the children of a daemon that it stops.
     pub(super) async fn spawn(&self, job: Job) -> Result<(), DataError> {
         let file = self.write_job(job).await?;
         let detach = || vec!["setsid".into(), "--fork".into()];
         let wrapper = self.transient_unit.clone().unwrap_or_else(detach);
-        match self.build_command(wrapper, &file).status().await {
+        match self.build_command(&wrapper, &file).status().await {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(cannot_start(status)),
             Err(error) => Err(cannot_start(error)),
         }
     }
 
-    /// Removes the job files and scratch copies that an earlier daemon left behind.
+    /// Removes the job files and scratch copies that an earlier daemon process left behind. A job
+    /// file's name starts with the identity of the process that wrote it.
     pub(super) async fn clean_up(&self) -> Result<(), DataError> {
         let own_prefix = owner_prefix();
         for path in files::entries(&self.directory).unwrap_or_default() {
@@ -130,24 +151,26 @@ impl Helper {
         Ok(())
     }
 
-    /// Removes the scratch copy, and moves the store out of the data directory. That waits for any
-    /// trial to end, so it runs in the background.
+    /// Has a helper remove leftover scratch copies, and move the store out of the data directory if
+    /// it is there. The helper waits for any running trial to end, so this runs in the background.
     pub(super) fn tidy_store(&self, mut location: Location) {
-        // A leftover job file may lack it, or name a directory that has since moved.
+        // `location` may come from an old job file, whose `helper_dir` is missing or has since moved.
         location.helper_dir.clone_from(&self.directory);
-        let (helper, job) = (self.clone(), Job::Files(location, FileJob::RemoveScratch));
+        let helper = self.clone();
+        let job = Job::Files(location, FileJob::RemoveScratch);
         tokio::spawn(async move { helper.run::<()>(job).await });
     }
 
     /// Writes a job to a new file, and returns its path.
     async fn write_job(&self, job: Job) -> Result<PathBuf, files::Error> {
+        static NEXT_NUMBER: AtomicU64 = AtomicU64::new(0);
         let helper = self.clone();
-        static NEXT: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let number = NEXT_NUMBER.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{}{number}", owner_prefix()));
         run_blocking(move || {
             helper.create_directory()?;
-            // After a power loss, a trial's job file leads to its scratch copy.
+            // Only a trial's job file is synced to disk. After a power loss, `clean_up` needs it to
+            // find the scratch copy.
             match job {
                 Job::Trial(_) => json_file::write(&path, &JobDocument { content: job })?,
                 _ => write_job_file(&path, job)?,
@@ -158,7 +181,7 @@ impl Helper {
     }
 
     /// Builds the command line: `wrapper` (such as `systemd-run`), the helper and the job file.
-    fn build_command(&self, wrapper: Vec<OsString>, job: &Path) -> Command {
+    fn build_command(&self, wrapper: &[OsString], job: &Path) -> Command {
         let mut words = wrapper.iter().chain(&self.command);
         let mut command = Command::new(words.next().cloned().unwrap_or_default());
         command

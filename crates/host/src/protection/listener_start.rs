@@ -1,4 +1,8 @@
 //! Starts the listener, and waits for it to reach a state.
+//!
+//! The *listener* is a separate process that makes clients wait during a restart, and stores the
+//! writes that peers replicate while the database is down. It shows its state in files, which the
+//! daemon polls through `Control`.
 
 use std::time::Duration;
 
@@ -9,18 +13,23 @@ use super::site::Site;
 use crate::helper::Job;
 use crate::helper::listener::{Control, ListenerSettings};
 
+/// This is short, because clients are often waiting for the result.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// Covers the listener's start and its wait for the requests in flight.
+/// How long the listener may take to start, and to let the clients' requests in flight finish.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Starts the listener if necessary, and waits until `is_done` returns true.
+/// Waits until `is_done` returns true. Starts a listener with `settings` if none is running, but at
+/// most once.
+///
+/// Fails if the listener reports an error, or after `timeout`.
 pub(super) async fn await_listener(
     site: &Site,
     settings: &ListenerSettings,
     timeout: Duration,
     is_done: impl Fn(&Control) -> bool,
 ) -> Result<(), DataError> {
-    let (control, deadline) = (site.control(), Instant::now() + timeout);
+    let control = site.control();
+    let deadline = Instant::now() + timeout;
     let mut is_started = false;
     while !is_done(&control) {
         if !is_started && !control.is_running() {

@@ -1,7 +1,9 @@
-//! Measures whether a rehearsal has its machine to itself.
+//! Measures whether other work on the machine has slowed a rehearsal down.
 //!
-//! A trial runs at low priority, and the nodes of one machine rehearse at the same time, although they
-//! restart in turn. Either can multiply the times in a forecast, which must then not pause a plan.
+//! A *rehearsal* times a restart by running the database's binaries on a copy of the data, in
+//! so-called *trials*. A forecast of a very slow restart pauses the plan. But trials run at low
+//! priority, and all nodes of one machine rehearse at once, although they restart in turn. Either
+//! can multiply the measured time, and such a forecast must not pause the plan.
 
 use std::fs;
 use std::time::Duration;
@@ -14,9 +16,10 @@ use crate::helper::owner_prefix;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The unit of the times in `/proc/stat`.
 const TICK_MS: u64 = 10;
-/// The processors count as saturated if together they have less than this part of one to spare.
+/// The machine is saturated if all processors together are idle for less than a fifth of an
+/// interval.
 const SPARE_CPU_DIVISOR: u32 = 5;
-/// A rehearsal has run alone if it competed for at most this part of its time.
+/// A rehearsal counts as undisturbed if it competed for at most a tenth of its time.
 const CONTENDED_DIVISOR: u32 = 10;
 
 /// How long a rehearsal was sampled, and for how much of that time it competed with other work.
@@ -30,19 +33,22 @@ impl MachineLoad {
     /// Samples the machine until the future is dropped.
     pub(super) async fn watch(&mut self) -> ! {
         let mut began = Instant::now();
-        let mut earlier_ms = run_blocking(read_idle_ms).await;
+        let mut earlier_idle_ms = run_blocking(read_idle_ms).await;
         loop {
             sleep(SAMPLE_INTERVAL).await;
             let (idle_ms, has_other_trial) =
                 run_blocking(|| (read_idle_ms(), has_other_trial())).await;
-            let idle = idle_ms.zip(earlier_ms);
-            let idle = idle.map(|(now, then)| Duration::from_millis(now.saturating_sub(then)));
+            let idle = idle_ms
+                .zip(earlier_idle_ms)
+                .map(|(now, then)| Duration::from_millis(now.saturating_sub(then)));
             self.add(began.elapsed(), idle, has_other_trial);
             began = Instant::now();
-            earlier_ms = idle_ms;
+            earlier_idle_ms = idle_ms;
         }
     }
 
+    /// Adds one sample. `idle` is the processors' idle time in the interval. If that is unknown,
+    /// the machine counts as busy.
     fn add(&mut self, interval: Duration, idle: Option<Duration>, has_other_trial: bool) {
         self.sampled += interval;
         if has_other_trial || idle.is_none_or(|idle| idle < interval / SPARE_CPU_DIVISOR) {
@@ -50,8 +56,11 @@ impl MachineLoad {
         }
     }
 
-    /// Returns the part of a time that other work cannot explain, or `None` if the rehearsal has not
-    /// run alone. A forecast extrapolates, so subtracting is not enough on a machine that was often busy.
+    /// Returns `measured` minus the time in which the rehearsal competed with other work.
+    ///
+    /// Returns `None` if there are no samples, or if the machine was often busy. A forecast
+    /// extrapolates from short measurements and so multiplies a delay, which a subtraction would
+    /// not undo.
     pub(super) fn undisturbed(&self, measured: Duration) -> Option<Duration> {
         let is_alone = self.contended <= self.sampled / CONTENDED_DIVISOR;
         (is_alone && !self.sampled.is_zero()).then(|| measured.saturating_sub(self.contended))
@@ -61,10 +70,12 @@ impl MachineLoad {
 /// Returns how long all processors together have been idle since the boot.
 fn read_idle_ms() -> Option<u64> {
     let stat = fs::read_to_string("/proc/stat").ok()?;
+    // The file starts with `cpu USER NICE SYSTEM IDLE`.
     let ticks: u64 = stat.split_whitespace().nth(4)?.parse().ok()?;
     Some(ticks * TICK_MS)
 }
 
+/// Whether another daemon on this machine is running a trial.
 fn has_other_trial() -> bool {
     let own_prefix = owner_prefix();
     let processes = proc::processes().unwrap_or_default().into_iter();
@@ -72,7 +83,8 @@ fn has_other_trial() -> bool {
     commands.any(|words| is_other_trial(&words, &own_prefix))
 }
 
-/// Returns whether this is the command line of a trial whose job file another daemon wrote.
+/// Whether this is the command line of another daemon's trial. A trial runs as `data-helper
+/// JOB_FILE --isolated`, and the names of this daemon's job files start with `own_prefix`.
 fn is_other_trial(words: &[String], own_prefix: &str) -> bool {
     let has = |wanted: &str| words.iter().any(|word| word == wanted);
     has("data-helper") && has("--isolated") && !words.iter().any(|it| it.contains(own_prefix))

@@ -19,9 +19,11 @@ use crate::helper::Job;
 /// it causes must be limited.
 const CACHE_LIFETIME: Duration = Duration::from_secs(10);
 
+/// Finds this host's warnings for a preview, and caches them.
 pub struct DataPreview {
     adapter: std::sync::Arc<Adapter>,
     helper: Helper,
+    /// When the warnings were collected, and their texts.
     cache: Mutex<Option<(Instant, Vec<String>)>>,
 }
 
@@ -37,18 +39,18 @@ impl DataPreview {
     /// Returns the warnings for the operator, from the cache if it is recent.
     pub async fn warnings(&self) -> Vec<String> {
         let mut cache = self.cache.lock().await;
-        if let Some((at, warnings)) = &*cache
-            && at.elapsed() < CACHE_LIFETIME
+        if let Some((collected_at, warnings)) = &*cache
+            && collected_at.elapsed() < CACHE_LIFETIME
             && !self.is_login_corrected(warnings).await
         {
             return warnings.clone();
         }
         let mut warnings = self.collect_warnings().await;
-        warnings.extend(self.adapter.rejoin_limitation().map(|why| {
-            format!(
+        if let Some(why) = self.adapter.rejoin_limitation() {
+            warnings.push(format!(
                 "the plan cannot check that a restarted database has rejoined its cluster: {why}"
-            )
-        }));
+            ));
+        }
         if let Adapter::Http(http) = &*self.adapter {
             warnings.extend(Box::pin(http.setup_warnings()).await);
         }
@@ -56,13 +58,19 @@ impl DataPreview {
         warnings
     }
 
-    /// Whether `warnings` reports a refused login that works now. The check is cheap, because a
-    /// refused login is not sent again.
+    /// Whether the cached `warnings` report a refused login that is no longer refused. An operator
+    /// who has just corrected the credentials should not see the old warning.
+    ///
+    /// The check is cheap enough to bypass the cache, because the adapter does not resend a login
+    /// that was refused.
     async fn is_login_corrected(&self, warnings: &[String]) -> bool {
         warnings.contains(&count_warning(&DataError::LoginRefused))
             && self.adapter.probe_count().await != Err(DataError::LoginRefused)
     }
 
+    /// Tests what the data checks need, and warns about each test that fails: counting the records,
+    /// the sandbox of the rehearsal, and the listener, whose firewall rules keep clients out and
+    /// divert the peers' writes. The root helper runs the last two tests.
     async fn collect_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         match self.adapter.probe_count().await {
@@ -90,6 +98,7 @@ impl DataPreview {
                 ));
             }
         } else if let Ok(aegis) = self.adapter.as_aegis() {
+            // The host's own firewall may lock the daemon out together with the clients.
             let obstacle = super::find_obstacle(aegis.address()).await;
             warnings.extend(obstacle.map(|it| format!("the plan will be refused, because {it}")));
         }
@@ -97,6 +106,8 @@ impl DataPreview {
     }
 }
 
+/// Returns the warning for a live database that cannot be counted. The checks then start its binary
+/// on a copy of the files, and count that.
 fn count_warning(why: &DataError) -> String {
     format!("data is counted on copies, which takes longer, because {why}")
 }

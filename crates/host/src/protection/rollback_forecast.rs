@@ -1,7 +1,9 @@
-//! Forecasts how long this node's rollback takes, for the estimate that precedes its confirmation.
+//! Forecasts how long a rollback of this node would take. The operator sees the estimate before
+//! confirming the rollback.
 //!
-//! A rollback repeats the work of the update: a rehearsal and a restart. Both take longer if it
-//! converts data, or if the old binary starts more slowly.
+//! A rollback repeats the two phases of the update: the *rehearsal*, which tries the restart on a
+//! copy of the data, and the restart itself. The forecast is therefore the update's own time for
+//! each phase, plus a *surplus* if the old binary starts more slowly or needs its data converted.
 
 use std::time::Duration;
 
@@ -12,9 +14,11 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct RollbackForecast {
+    /// How long the last rehearsal took.
     rehearsal: Option<Duration>,
-    /// The last restart's forecast, and then its real time, which includes the process manager's.
+    /// How long the last restart took. Until it has run, this is the rehearsal's forecast of it.
     restart: Option<Duration>,
+    /// How much longer each phase takes in a rollback.
     surplus: Duration,
 }
 
@@ -37,7 +41,9 @@ impl RollbackForecast {
         }
     }
 
-    /// Only an update's rehearsal tries the old binary. After any other, the earlier surplus stays.
+    /// Computes the surplus from the findings and the `times` of a rehearsal. Only the rehearsal of
+    /// an update times the old binary (`Finding::RollbackRestart`), so any other leaves the surplus
+    /// as it is.
     pub(super) fn add_findings(&mut self, findings: &[Finding], times: &RestartTimes) {
         let is_conversion = |it: &Finding| matches!(it, Finding::RollbackConverts { .. });
         let converts = findings.iter().any(is_conversion);
@@ -48,6 +54,8 @@ impl RollbackForecast {
         }
     }
 
+    /// Replaces the forecast of the restart with its real time, which includes the process
+    /// manager's.
     pub(super) const fn add_restart(&mut self, took: Duration) {
         self.restart = Some(took);
     }

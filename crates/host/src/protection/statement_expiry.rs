@@ -1,8 +1,12 @@
-//! Deletes the replicated statements that the listener could not deliver.
+//! Tracks the age of the undelivered statements, and deletes them. `copy_upkeep` calls this
+//! periodically.
 //!
-//! They are the only copy of a loss, so they begin to age only when no loss of replicated writes is
-//! unacknowledged. As with the copies, the daemon adds up the age and compares no date. All statements
-//! share one age, which starts again whenever one is added or removed.
+//! While the database is down, the listener process stores the SQL statements that peers replicate
+//! to it. A statement is *undelivered* if it could not be replayed afterwards. Its file is kept as
+//! long as a copy of the data, for seven days, so that an operator can apply it by hand.
+//!
+//! All statements share one age, which returns to zero whenever one is added or removed. The age is
+//! a sum of elapsed intervals and not a date, so a jump of the clock deletes nothing.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,21 +18,27 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StatementAge {
-    /// Identifies the files that have this age.
+    /// A hash of the files' paths, which shows whether the set of files has changed.
     listing: Digest,
     age_ms: u64,
 }
 
 impl StatementAge {
-    /// Returns the age of `paths`, `elapsed_ms` after the check that found `previous`.
+    /// Returns the age of the files at `paths`, or `None` if there are none. `previous` is the result
+    /// of the last check, which ran `elapsed_ms` ago.
     pub(super) fn next(previous: Option<Self>, paths: &[PathBuf], elapsed_ms: u64) -> Option<Self> {
+        if paths.is_empty() {
+            return None;
+        }
         let names = Vec::from_iter(paths.iter().map(|it| it.as_os_str().as_encoded_bytes()));
         let listing = Digest::of(&names.concat());
-        let same = previous.filter(|it| it.listing == listing);
-        let age_ms = same.map_or(0, |it| {
-            it.age_ms.saturating_add(elapsed_ms).min(COPY_KEPT_MS)
-        });
-        (!paths.is_empty()).then_some(Self { listing, age_ms })
+        let age_ms = match previous {
+            Some(previous) if previous.listing == listing => {
+                previous.age_ms.saturating_add(elapsed_ms).min(COPY_KEPT_MS)
+            }
+            _ => 0,
+        };
+        Some(Self { listing, age_ms })
     }
 
     pub(super) const fn has_expired(self) -> bool {
@@ -36,6 +46,7 @@ impl StatementAge {
     }
 }
 
+/// Deletes each path, which is one statement's file or the directory of an abandoned queue.
 /// Blocking.
 pub(super) fn delete(paths: &[PathBuf]) -> Result<(), Error> {
     for path in paths {

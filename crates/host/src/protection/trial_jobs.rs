@@ -1,4 +1,9 @@
-//! Turns a trial into a job for the root helper, which runs the binaries on a scratch copy.
+//! Runs a trial, by turning it into a job for the root helper.
+//!
+//! A *trial* starts database binaries one after the other on a scratch copy of the data, and counts
+//! what each reads. Each binary is one *step*. The task's *target* is the binary that the plan will
+//! start. Only the root helper, a privileged child process, can set up the sandbox in which they
+//! run.
 
 use std::path::PathBuf;
 
@@ -14,22 +19,26 @@ use crate::helper::file_jobs::Location;
 use crate::helper::trial::{Step, TrialJob};
 
 impl Session<'_> {
-    /// Runs the trial's binaries up to the first that this host lacks. That one counts as a failed
-    /// step, unless it is the target, without which the trial shows nothing.
+    /// Runs the trial's binaries in order. With `conversion`, the trial also exports one model in a
+    /// form that an older binary reads.
+    ///
+    /// If a binary is no longer on this host, the trial ends there with a failed step. A missing
+    /// target is an error instead, because a trial without it shows nothing.
     pub(super) async fn run_trial(
         &self,
         task: &DataTask,
         trial: &Trial,
         conversion: Option<Conversion>,
     ) -> Result<TrialOutcome, DataError> {
-        let (mut steps, mut absent) = (Vec::new(), None);
+        let mut steps = Vec::new();
+        let mut missing_binary = None;
         for &binary in &trial.binaries {
             let launch = self.trial_launch(task, &trial.files, binary).await?;
             match self.find_release(binary).await {
                 Ok(release) => steps.push(Step { release, launch }),
                 Err(why) if binary == task.target => return Err(why),
                 Err(why) => {
-                    absent = Some(Err(format!("cannot be started: {why}")));
+                    missing_binary = Some(format!("cannot be started: {why}"));
                     break;
                 }
             }
@@ -46,13 +55,20 @@ impl Session<'_> {
             };
             outcome = self.run_job(job, trial).await?;
         }
-        if outcome.steps.iter().all(Result::is_ok) {
-            outcome.steps.extend(absent);
+        // An outcome ends with its first failed step.
+        if let Some(why) = missing_binary
+            && outcome.steps.iter().all(Result::is_ok)
+        {
+            outcome.steps.push(Err(why));
         }
         Ok(outcome)
     }
 
-    /// Has the helper run the job, and moves the output of a failed binary to the host's excerpts.
+    /// Has the helper run the job, and returns the outcome without the binaries' output.
+    ///
+    /// The output of a failed binary may contain private data, and the step's error is reported to
+    /// the cluster. The output therefore stays on this host, in `excerpts`, and the error only says
+    /// where to find it.
     pub(super) async fn run_job(
         &self,
         job: TrialJob,
@@ -69,6 +85,8 @@ impl Session<'_> {
         Ok(outcome)
     }
 
+    /// Builds a job without a conversion or timing. Its binaries run at the live database's address
+    /// and under the same restrictions, inside the sandbox.
     pub(super) async fn trial_job(
         &self,
         task: &DataTask,
@@ -97,7 +115,8 @@ impl Session<'_> {
         })
     }
 
-    /// Returns the path of a stored or installed binary.
+    /// Returns the path of the binary with this digest. It prefers a stored binary, which is named
+    /// after its digest, to the installed one.
     pub(super) async fn find_release(&self, binary: Digest) -> Result<PathBuf, DataError> {
         let install = self.site.install.clone();
         let digests = self.site.digests.clone();
@@ -106,11 +125,12 @@ impl Session<'_> {
             None => self.site.binaries.clone(),
         };
         let found = run_blocking(move || {
-            let mut stored = directories.iter().map(|it| it.join(binary.to_string()));
-            stored.find(|path| path.exists()).or_else(|| {
-                let is_installed = digests.hash_path(install.program()).ok() == Some(binary);
-                is_installed.then(|| install.swap_path().to_owned())
-            })
+            let mut candidates = directories.iter().map(|it| it.join(binary.to_string()));
+            if let Some(stored) = candidates.find(|path| path.exists()) {
+                return Some(stored);
+            }
+            let is_installed = digests.hash_path(install.program()).ok() == Some(binary);
+            is_installed.then(|| install.swap_path().to_owned())
         });
         let why = format!("binary {} is not on this host", binary.short());
         found.await.ok_or_else(|| DataError::unavailable(why))

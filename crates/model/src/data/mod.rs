@@ -10,6 +10,7 @@
 //! | `reading`, `fingerprint` | Record counts and hashes, by *model*: a kind of data such as `sql` |
 //! | `layout`, `other_files` | How the models are stored, and the files that belong to none |
 //! | `trial`, `timing` | Runs of binaries on a scratch copy, and the times that they measure |
+//! | `exit_files` | What the files show about a process that has exited |
 //! | `copy` | The saved copies of the data directory |
 //! | `carry` | The export and import of what a restart forgets, such as secrets |
 //! | `fence`, `shut_out` | The period in which clients are kept out, and why it may be prolonged |

@@ -1,5 +1,20 @@
-//! Holds the listener before a planned stop, and has it replay the stored writes afterwards.
-//! `Standby` covers the rest of the plan.
+//! Directs the listener through one planned restart.
+//!
+//! The *listener* is a separate process. While it is *held*, it keeps clients from the database
+//! (the *fence*) and stores the writes that peers replicate. Once it is *released*, it replays
+//! those writes and lets clients in.
+//!
+//! | Method | When it runs |
+//! |---|---|
+//! | `prepare_listener` | While the node still serves |
+//! | `hold` | After the drain, before the data is counted |
+//! | `before_stop` | Just before the database is stopped |
+//! | `replay` | After the restarted database has passed its checks |
+//!
+//! `State::restart_coverage` is set from `hold` until `replay`, so that a retry or a restarted
+//! daemon continues with the same listener settings. `Standby` starts the listener and keeps it
+//! running for the rest of the plan. Its *record* collects the notes and possible losses for the
+//! operator.
 
 use std::time::Duration;
 
@@ -12,33 +27,35 @@ use aegis_updates_node::data::replication::{Note, pauses_plan};
 use aegis_updates_node::host_machine::DataOutcome;
 
 use super::FenceControl;
-use crate::helper::listener::Control;
+use crate::helper::listener::{Control, ListenerSettings};
 use crate::protection::listener_start::{START_TIMEOUT, await_listener};
 use crate::protection::peers::await_outgoing_writes;
 use crate::protection::rows::compare_for_plan;
 use crate::protection::standby::Measurement;
-use crate::protection::state::Coverage;
+use crate::protection::state::{Coverage, State};
 use crate::protection::state_file::StateGuard;
 
 /// How long one attempt waits for the replay. The host state machine retries until its own
 /// deadline.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the present time as `State::held_since` stores it.
+/// Returns the ID of the current boot and the milliseconds since it, for `State::held_since`.
 pub(in crate::protection) fn boot_time() -> Option<(Digest, u64)> {
     let now = BootClock::read().ok()?.now();
     Some((now.boot, now.ms))
 }
 
-/// Returns `None` if the host has rebooted since.
+/// Returns the time since an earlier `boot_time`, or `None` if the host has rebooted meanwhile.
 fn elapsed_ms((boot, since_ms): (Digest, u64)) -> Option<u64> {
-    let (_, now_ms) = boot_time().filter(|(current, _)| *current == boot)?;
-    now_ms.checked_sub(since_ms)
+    let (current_boot, now_ms) = boot_time()?;
+    now_ms
+        .checked_sub(since_ms)
+        .filter(|_| current_boot == boot)
 }
 
 impl FenceControl {
-    /// Starts the listener for a restart that is about to begin, so that the node is out of rotation
-    /// for less time. Returns whether clients will wait.
+    /// Starts the listener ahead of the restart, so that the node is out of rotation for less time.
+    /// Returns whether the restart will have a fence at which clients wait.
     pub(crate) async fn prepare_listener(&self) -> Result<bool, DataError> {
         let mut state = self.state_file.lock().await?;
         if !self.site.adapter.can_refuse_clients() || state.records.is_uncountable() {
@@ -58,42 +75,28 @@ impl FenceControl {
         Ok(listener.refuses_clients && listener.clients_wait)
     }
 
-    /// Makes the listener refuse clients and store replicated writes, and waits until the requests in
-    /// flight have finished or were cut. Fails only if replicated writes would be missed.
+    /// Holds the listener, and waits until the clients' requests in flight have finished or were cut.
+    /// Safe to repeat.
+    ///
+    /// A listener that cannot be held is an error only if peers replicate to this node, because
+    /// their writes would be missed. Any other node restarts without a fence.
     pub(in crate::protection) async fn hold(
         &self,
         state: &mut StateGuard<'_>,
     ) -> Result<(), DataError> {
         state.has_stepped_aside = false;
-        // An earlier attempt's settings are reused.
         let found = match &state.restart_coverage {
-            Some(coverage) => Some(coverage.listener.clone()),
+            Some(earlier_attempt) => Some(earlier_attempt.listener.clone()),
             None => {
                 let found = self.standby.discover_peers(state, Measurement::OncePerPlan);
                 found.await?
             }
         };
         let Some(mut settings) = found else {
+            // A listener would have nothing to do for this database.
             return Ok(());
         };
-        let hold = async {
-            if state.restart_coverage.is_none() {
-                let coverage = self.standby.start(state, &settings).await?;
-                settings.clone_from(&coverage.listener);
-                state.restart_coverage = Some(coverage);
-                state.persist().await?;
-                let mut unmeasured = self.standby.unmeasured_peers();
-                unmeasured.retain(|_| !settings.peers.is_empty());
-                let mut record = self.standby.lock_record().await?;
-                record.note(unmeasured.into_iter().map(Note::Unmeasured));
-            }
-            self.site.control().hold()?;
-            let is_held = |control: &Control| control.is_holding(settings.refuses_clients);
-            await_listener(&self.site, &settings, START_TIMEOUT, is_held).await
-        };
-        let result = hold.await;
-        match result {
-            // A node that no peer replicates to can restart without a listener.
+        match self.start_and_hold(state, &mut settings).await {
             Err(why) if settings.peers.is_empty() => {
                 tracing::warn!(%why, "cannot refuse clients during the restart");
                 Ok(())
@@ -102,7 +105,33 @@ impl FenceControl {
         }
     }
 
-    /// Sets up again a hold that has lapsed, and lets the node's own writes reach its peers.
+    /// Holds the listener. The first attempt of a restart also starts it, and replaces `settings`
+    /// with those that the listener runs with.
+    async fn start_and_hold(
+        &self,
+        state: &mut StateGuard<'_>,
+        settings: &mut ListenerSettings,
+    ) -> Result<(), DataError> {
+        if state.restart_coverage.is_none() {
+            let coverage = self.standby.start(state, settings).await?;
+            settings.clone_from(&coverage.listener);
+            state.restart_coverage = Some(coverage);
+            state.persist().await?;
+            // The listener recognizes a peer by its source address, so the operator is told about
+            // each peer whose address could not be measured.
+            let unmeasured = self.standby.unmeasured_peers();
+            let mut record = self.standby.lock_record().await?;
+            if !settings.peers.is_empty() {
+                record.note(unmeasured.into_iter().map(Note::Unmeasured));
+            }
+        }
+        self.site.control().hold()?;
+        let is_held = |control: &Control| control.is_holding(settings.refuses_clients);
+        await_listener(&self.site, settings, START_TIMEOUT, is_held).await
+    }
+
+    /// Holds the listener again, in case it has exited since `hold`, and waits until the node's own
+    /// last writes have reached its peers.
     ///
     /// A failure does not prevent the stop, because the binary is already swapped and a rollback
     /// would need a stop too. The outage is then reported as a possible loss.
@@ -112,9 +141,10 @@ impl FenceControl {
             if state.restart_coverage.is_some() {
                 self.hold(&mut state).await?;
                 await_outgoing_writes(&self.site, &state).await;
-                // Otherwise the next sample could not tell that a new listener preceded the stop.
                 let mut record = self.standby.lock_record().await?;
                 record.restarted_by = self.site.link.active_plan().map(|plan| plan.id);
+                // `Standby` finds missed writes by sampling the database and the listener. Without a
+                // sample now, it could not tell that a new listener was running before the stop.
                 record.observe().await;
                 record.save().await?;
             }
@@ -125,48 +155,45 @@ impl FenceControl {
         }
     }
 
-    /// Lets the listener replay the stored writes, and waits until clients can connect again.
+    /// Releases the listener, and waits until it has replayed the stored writes and clients can
+    /// connect again. Returns the notes and losses for the plan. Safe to repeat.
     pub(in crate::protection) async fn replay(
         &self,
         state: &mut StateGuard<'_>,
     ) -> Result<DataOutcome, DataError> {
-        let site = &self.site;
-        let control = site.control();
-        let mut gaps = Vec::new();
-        let mut held = None;
+        let mut row_findings = Vec::new();
+        let mut wait_note = None;
         if let Some(Coverage { listener, row_gaps }) = &state.restart_coverage {
-            // An interrupted attempt may already have released the listener, which lowers its fence.
-            let were_held =
-                control.fence().is_some() || listener.refuses_clients && control.is_released();
-            let have_waited = site.clients_wait && were_held && !state.has_stepped_aside;
-            control.release()?;
-            await_listener(site, listener, REPLAY_TIMEOUT, Control::is_finished).await?;
-            let since = state.held_since.filter(|_| have_waited);
-            if let Some(held_ms) = since.and_then(elapsed_ms) {
-                tracing::info!(held_ms, "clients are let in again");
-                let seconds = longest_wait(Millis(held_ms)).as_duration().as_secs();
-                held = Some(Note::ClientsHeld { seconds });
-            }
+            wait_note = self.release(state, listener).await?;
             if !listener.peers.is_empty() {
-                gaps = compare_for_plan(site, row_gaps).await.findings();
+                // A table that has fallen behind a peer's shows that writes were missed after all.
+                row_findings = compare_for_plan(&self.site, row_gaps).await.findings();
             }
         } else {
+            // No restart has held the listener, but it may have stored writes during a drain.
             self.standby.finish_drain(REPLAY_TIMEOUT).await?;
         }
+
         let mut record = self.standby.lock_record().await?;
-        // A database that recovers after the host has given up does not show that the rules were at fault.
+        // A start without the firewall rules blames them for the failure, and not the release. That
+        // does not follow if the database recovered only after the host had given up.
         let has_stepped_aside =
             std::mem::take(&mut state.has_stepped_aside) && !self.has_given_up();
-        let refused = control.take_refusal().then_some(Note::ClientsRefused);
-        record.note(refused.or(held));
+        if self.site.control().take_refusal() {
+            record.note([Note::ClientsRefused]);
+        } else {
+            record.note(wait_note);
+        }
         if state.restart_coverage.take().is_some() {
             state.held_since = None;
             record.collect_report().await?;
             state.persist().await?;
         }
-        record.note(gaps.into_iter().map(Note::Rows));
-        // A kill can lose this outcome, so the record keeps the losses until `confirm_losses_reported`.
-        // The cluster merges the second report, and these losses have no count that it could double.
+        record.note(row_findings.into_iter().map(Note::Rows));
+
+        // The losses are copied and not taken, because a kill of the daemon could lose this outcome.
+        // The record reports them again later, which is harmless: the cluster merges both reports, and
+        // these losses have no count that could be doubled.
         let mut lost = record.unreported.clone();
         lost.retain(pauses_plan);
         Ok(DataOutcome {
@@ -176,5 +203,28 @@ impl FenceControl {
             has_stepped_aside,
             ..DataOutcome::default()
         })
+    }
+
+    /// Releases the listener and waits for its replay. If clients have waited at the fence, returns a
+    /// note of their longest possible wait.
+    async fn release(
+        &self,
+        state: &State,
+        listener: &ListenerSettings,
+    ) -> Result<Option<Note>, DataError> {
+        let control = self.site.control();
+        // An interrupted attempt may already have released the listener, which ends its fence.
+        let had_fence =
+            control.fence().is_some() || (listener.refuses_clients && control.is_released());
+        let have_clients_waited = self.site.clients_wait && had_fence && !state.has_stepped_aside;
+        control.release()?;
+        await_listener(&self.site, listener, REPLAY_TIMEOUT, Control::is_finished).await?;
+
+        if have_clients_waited && let Some(held_ms) = state.held_since.and_then(elapsed_ms) {
+            tracing::info!(held_ms, "clients are let in again");
+            let seconds = longest_wait(Millis(held_ms)).as_duration().as_secs();
+            return Ok(Some(Note::ClientsHeld { seconds }));
+        }
+        Ok(None)
     }
 }

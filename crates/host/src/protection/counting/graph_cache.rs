@@ -1,0 +1,59 @@
+//! Caches the record count of Aegis's graph data, because counting the graph means downloading all
+//! of it.
+//!
+//! Aegis rewrites the graph's file at each change, and at no other time. A count therefore stays
+//! valid while the process and the file stay the same.
+
+use std::fs;
+use std::sync::Mutex;
+use std::time::SystemTime;
+
+use aegis_updates_host_database::aegis::{GRAPH, Survey};
+use aegis_updates_host_os::{MutexExt as _, ProcessIdentity};
+use aegis_updates_model::data::reading::{Items, Reading};
+
+use crate::protection::session::Session;
+
+/// Identifies one state of the graph.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct GraphVersion {
+    process: ProcessIdentity,
+    file_bytes: u64,
+    file_modified: SystemTime,
+}
+
+/// The last count of the graph, and the version that was counted.
+#[derive(Default)]
+pub(in crate::protection) struct GraphCount(Mutex<Option<(GraphVersion, Items)>>);
+
+impl GraphCount {
+    /// Returns the cached count, if it is that of this version.
+    pub(super) fn get(&self, version: GraphVersion) -> Option<Items> {
+        let last = self.0.locked();
+        let (counted_version, items) = last.as_ref()?;
+        (*counted_version == version).then(|| items.clone())
+    }
+
+    /// Caches the graph's count in `reading`. `version` must have been read before that count.
+    ///
+    /// Nothing is cached if Aegis cannot write the file, because the graph could then change unnoticed.
+    pub(super) fn update(&self, version: Option<GraphVersion>, reading: &Reading, survey: &Survey) {
+        let items = reading
+            .items(GRAPH.name)
+            .filter(|_| survey.is_graph_writable());
+        *self.0.locked() = version.zip(items.cloned());
+    }
+}
+
+impl Session<'_> {
+    /// Returns the graph's current version. Returns `None` if the database is not running, or if the
+    /// file is missing or hidden by the daemon's sandbox.
+    pub(super) fn graph_version(&self) -> Option<GraphVersion> {
+        let file = fs::metadata(self.state.location()?.path.join(GRAPH.file())).ok()?;
+        Some(GraphVersion {
+            process: self.running_process()?,
+            file_bytes: file.len(),
+            file_modified: file.modified().ok()?,
+        })
+    }
+}

@@ -1,0 +1,64 @@
+//! Finds the data of an Aegis node that the record counts do not protect, so that a plan can tell
+//! the operator about it.
+//!
+//! A *model* is a kind of data that the host can count, such as `sql` or `documents`. A *survey* is
+//! the root helper's examination of the data directory. A file is *unclaimed* if it belongs to no
+//! known model.
+
+use aegis_updates_host_database::aegis::{OLD_SECRETS, Survey};
+use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::reasons::Finding;
+
+use crate::protection::session::Session;
+
+impl Session<'_> {
+    /// Returns up to two findings: the kinds of data that every restart forgets, and the files whose
+    /// records cannot be counted. Returns none for a database other than Aegis.
+    pub(in crate::protection) async fn find_unprotected(&self) -> Vec<Finding> {
+        let Ok(aegis) = self.site.adapter.as_aegis() else {
+            return Vec::new();
+        };
+        let (mut forgotten_kinds, survey) =
+            tokio::join!(aegis.forgotten(self.site.carries_secrets), self.survey());
+        // If the vault's key is on disk, Aegis itself keeps the secrets, with their old versions.
+        if matches!(&survey, Ok(Some(it)) if it.has_vault_key) {
+            forgotten_kinds.retain(|kind| kind != OLD_SECRETS);
+        }
+        let mut findings = Vec::new();
+        if !forgotten_kinds.is_empty() {
+            findings.push(Finding::Forgotten(forgotten_kinds));
+        }
+        findings.extend(find_unclaimed(survey));
+        findings
+    }
+}
+
+/// Names the unclaimed files, and the tables that no check may have covered. A failed survey is a
+/// finding too, because the operator would otherwise assume that there are none.
+fn find_unclaimed(survey: Result<Option<Survey>, DataError>) -> Option<Finding> {
+    match survey {
+        Ok(survey) => {
+            let survey = survey?;
+            let mut files = survey.unclaimed.clone();
+            files.extend(survey.unnamed_tables());
+            (!files.is_empty()).then_some(Finding::Unclaimed(files))
+        }
+        Err(why) => Some(Finding::NotSurveyed(why)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_survey_is_reported_and_empty_one_is_not() {
+        let why = DataError::failed("the helper was killed");
+        assert_eq!(
+            find_unclaimed(Err(why.clone())),
+            Some(Finding::NotSurveyed(why))
+        );
+        assert_eq!(find_unclaimed(Ok(Some(Survey::default()))), None);
+        assert_eq!(find_unclaimed(Ok(None)), None);
+    }
+}

@@ -1,0 +1,117 @@
+//! Keeps the fence from prolonging the outage after a restart has failed.
+//!
+//! The *fence* is the set of firewall rules with which the *listener* process keeps clients from
+//! the database during a planned restart. `Terms` name who is kept out. The fence is removed early
+//! in two cases:
+//!
+//! - Even the previous binary does not start behind it, so the rules may be the cause. The host
+//!   *steps aside*: it tries one more start without them.
+//! - The host has *given up*: it makes no further attempt. `review` then keeps the fence only while
+//!   there is a reason, for example that clients' writes could make a loss permanent.
+
+use aegis_updates_host_os::{MutexExt as _, since_boot_ms};
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::shut_out::FenceCause;
+use aegis_updates_node::data::fence::{Review, Terms, review};
+use aegis_updates_node::data::replication::Note;
+use aegis_updates_node::host_machine::HealthProbe;
+
+use super::FenceControl;
+use crate::protection::state::State;
+
+impl FenceControl {
+    /// Removes all firewall rules for the last attempt to start `binary`.
+    ///
+    /// Clients can then write, so this does nothing unless `binary` is the last verified one and its
+    /// own files are back in place.
+    pub(crate) async fn step_aside(&self, binary: Digest) -> Result<(), DataError> {
+        let state = self.state_file.lock().await?;
+        let Some(coverage) = &state.restart_coverage else {
+            return Ok(());
+        };
+        if !state.records.can_start_on_own_files(binary) || !self.site.control().is_running() {
+            return Ok(());
+        }
+        tracing::warn!("starting the previous binary without the firewall rules");
+        if !coverage.listener.peers.is_empty() {
+            // Without the rules, the listener misses what the peers replicate.
+            let mut record = self.standby.lock_record().await?;
+            record.note([Note::SteppedAside]);
+            // If the disk is full, that possible loss is still reported from memory.
+            let _ = record.save().await;
+        }
+        self.change_terms(Terms::Nobody).await
+    }
+
+    /// Ends the attempt that `step_aside` began, if any. The listener stores the peers' writes again,
+    /// but clients stay admitted. `has_started` is true if the attempt has started the database.
+    pub(crate) async fn step_back(&self, has_started: bool) -> Result<(), DataError> {
+        if self.site.control().terms() != Terms::Nobody {
+            return Ok(());
+        }
+        self.change_terms(Terms::Peers).await?;
+        let mut state = self.state_file.lock().await?;
+        state.has_stepped_aside = has_started;
+        state.persist().await
+    }
+
+    /// Records whether the host is still working on a restart, and passes a change on to the
+    /// listener. Once the host has given up, the listener refuses clients instead of making them wait.
+    pub(crate) fn note_progress(&self, is_progressing: bool) {
+        let earlier = self.is_progressing.locked().replace(is_progressing);
+        if earlier != Some(is_progressing) {
+            self.site.control().set_given_up(!is_progressing);
+        }
+    }
+
+    /// Whether the host is known to be neither working on a restart nor expecting its rollback.
+    pub(crate) fn has_given_up(&self) -> bool {
+        *self.is_progressing.locked() == Some(false)
+    }
+
+    /// Returns why clients are still shut out, although the host has given up.
+    pub(crate) fn cause(&self) -> Option<FenceCause> {
+        let cause = self.cause.locked().map(|(cause, _since_ms)| cause);
+        cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
+    }
+
+    /// Lets clients in if the host has given up and the fence protects nothing. Otherwise records why
+    /// the fence stays. The `node` crate's `review` decides. Called every second.
+    pub(crate) async fn review(&self, probe: &HealthProbe) -> Result<(), DataError> {
+        if !self.has_given_up() || !self.shuts_clients_out() {
+            *self.cause.locked() = None;
+            return Ok(());
+        }
+        let now_ms = since_boot_ms();
+        let last_review = *self.cause.locked();
+        let cause_and_age = last_review.map(|(cause, since_ms)| (cause, now_ms - since_ms));
+        let records = State::load(&self.site.helper).await?.records;
+        match review(&records, &probe.database, probe.responds(), cause_and_age) {
+            Review::Keep(cause) => {
+                let is_new_cause = last_review.is_none_or(|(earlier, _)| earlier != cause);
+                if is_new_cause {
+                    *self.cause.locked() = Some((cause, now_ms));
+                }
+                Ok(())
+            }
+            Review::LetIn => self.let_clients_in().await,
+        }
+    }
+
+    /// Lowers the fence, unless a step of the data checks is running or a new attempt has begun.
+    async fn let_clients_in(&self) -> Result<(), DataError> {
+        let Some(_lock) = self.state_file.try_lock().await? else {
+            return Ok(());
+        };
+        // A new attempt clears `has_given_up` before it takes the lock, so this check cannot miss an
+        // attempt that already relies on the fence.
+        if !self.has_given_up() {
+            return Ok(());
+        }
+        tracing::warn!("letting clients in, although the data is not checked");
+        // A release alone would leave the fence up while the database is unhealthy.
+        let changed = self.change_terms(Terms::Peers).await;
+        self.site.control().release().and(changed)
+    }
+}

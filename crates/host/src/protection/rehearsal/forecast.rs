@@ -1,0 +1,187 @@
+//! Forecasts how long this node's restart and its rollback will take.
+//!
+//! The figures come from the *rehearsal*, which times a restart on a copy of the data, and from the
+//! last real restart. The host reports them to the cluster for its estimates, and warns the
+//! operator if clients would wait too long.
+
+use std::time::Duration;
+
+use aegis_updates_host_os::MutexExt as _;
+use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::data::reasons::Finding;
+use aegis_updates_model::data::task::DataTask;
+use aegis_updates_model::plans::deadlines::Deadlines;
+use serde::{Deserialize, Serialize};
+
+use crate::protection::rollback_forecast::RollbackForecast;
+use crate::protection::session::Session;
+
+/// The expected times of this node's restart and rollback. They are part of the stored `State`,
+/// because a plan can wait days for its window, and a rollback can come later still.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Forecasts {
+    /// The forecast of the last rehearsal, if it has timed a restart.
+    restart_ms: Option<u64>,
+    /// The real time of the last planned restart.
+    measured_ms: Option<u64>,
+    /// `measured_ms`, or the forecast of a later rehearsal if that is longer. A shorter forecast
+    /// does not count, because only a real restart includes the process manager's time.
+    expected_ms: Option<u64>,
+    rollback: RollbackForecast,
+    /// The longest time that a trial's process has taken to save its data and exit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    longest_save_ms: Option<u64>,
+}
+
+impl Forecasts {
+    pub(in crate::protection) fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    pub(crate) const fn restart_ms(&self) -> Option<u64> {
+        self.restart_ms
+    }
+
+    pub(crate) const fn expected_restart_ms(&self) -> Option<u64> {
+        self.expected_ms
+    }
+
+    pub(crate) fn longest_save(&self) -> Millis {
+        Millis(self.longest_save_ms.unwrap_or(0))
+    }
+
+    fn add_save(&mut self, took: Duration) {
+        self.longest_save_ms = self.longest_save_ms.max(Some(took.as_millis() as u64));
+    }
+
+    pub(super) const fn forget_forecast(&mut self) {
+        self.restart_ms = None;
+    }
+
+    fn add_forecast(&mut self, forecast_ms: u64) {
+        self.restart_ms = Some(forecast_ms);
+        self.expected_ms = self.restart_ms.max(self.measured_ms);
+    }
+
+    fn add_restart(&mut self, took: Duration) {
+        self.measured_ms = Some(took.as_millis() as u64);
+        self.expected_ms = self.measured_ms;
+        self.rollback.add_restart(took);
+    }
+
+    pub(crate) fn rollback_rehearsal_ms(&self) -> Option<u64> {
+        self.rollback.rehearsal_ms()
+    }
+
+    pub(crate) fn rollback_restart_ms(&self) -> Option<u64> {
+        self.rollback.restart_ms()
+    }
+}
+
+impl Session<'_> {
+    /// Stores the forecasts that follow from this session's rehearsal, whose findings are `findings`.
+    /// Does nothing unless a trial has timed the restart.
+    ///
+    /// Returns a warning for the operator if clients will have to wait long for the restart.
+    pub(in crate::protection) async fn record_forecast(
+        &mut self,
+        task: &DataTask,
+        deadlines: &Deadlines,
+        findings: &[Finding],
+    ) -> Option<Finding> {
+        let times = self.observations.times?;
+        let live_count = self.observations.live_count_time.unwrap_or_default();
+        let before_stop = live_count + self.observations.conversion;
+        let restart = times.client_wait(before_stop, probing_time(task, deadlines));
+        let forecast_ms = restart.as_millis() as u64;
+        let load = &self.observations.load;
+        tracing::info!(forecast_ms, ?live_count, ?times, ?load, "timed the restart");
+
+        // A busy machine inflates the forecast. It may pause the plan only if requests would fail
+        // even without the delay that other work can explain.
+        let without_delay = load.undisturbed(restart);
+        let warning = without_delay.and_then(|it| Finding::of_wait(it.as_millis() as u64));
+        self.observations.is_timing_valid =
+            matches!(warning, Some(Finding::RequestsWillFail { .. }));
+
+        let rehearsal = self.observations.rehearsal_time;
+        self.update_forecasts(|it| {
+            it.add_forecast(forecast_ms);
+            it.add_save(times.stop);
+            it.rollback
+                .add_rehearsal(rehearsal, restart, task.is_rollback);
+            it.rollback.add_findings(findings, &times);
+        })
+        .await;
+        Finding::of_wait(forecast_ms).filter(|_| self.protector.fence.makes_clients_wait())
+    }
+
+    /// Records the real time of the restart that has just been verified.
+    pub(in crate::protection) async fn record_restart_time(&mut self) {
+        let began = self.protector.last_rehearsal.restart_began.locked().take();
+        if let Some(took) = began.map(|it| it.elapsed()) {
+            self.update_forecasts(|it| it.add_restart(took)).await;
+        }
+    }
+
+    /// Changes the stored forecasts. A change that cannot be stored is dropped, because an estimate
+    /// must not make the update fail.
+    pub(super) async fn update_forecasts(&mut self, change: impl FnOnce(&mut Forecasts)) {
+        let earlier = self.state.forecasts;
+        change(&mut self.state.forecasts);
+        if let Err(why) = self.state.persist().await {
+            tracing::warn!(%why, "cannot store the forecast");
+            self.state.forecasts = earlier;
+        }
+    }
+}
+
+/// Returns the time from the first to the last of the health probes that the restarted database must
+/// pass. A rollback probes in quick succession, unless the operator has set an interval.
+fn probing_time(task: &DataTask, deadlines: &Deadlines) -> Duration {
+    let has_default_interval = deadlines.health_interval == Deadlines::default().health_interval;
+    if task.is_rollback && has_default_interval {
+        return Duration::ZERO;
+    }
+    deadlines.health_interval.as_duration() * deadlines.health_successes.saturating_sub(1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protection::launcher::Helper;
+    use crate::protection::state::State;
+
+    #[test]
+    fn only_a_real_restart_lowers_the_expected_time_below_the_last_one() {
+        let mut forecasts = Forecasts::default();
+        forecasts.add_restart(Duration::from_secs(31));
+        forecasts.add_forecast(7_000);
+        assert_eq!(forecasts.expected_restart_ms(), Some(31_000));
+        forecasts.add_forecast(50_000);
+        assert_eq!(forecasts.expected_restart_ms(), Some(50_000));
+        forecasts.add_restart(Duration::from_secs(2));
+        assert_eq!(forecasts.expected_restart_ms(), Some(2_000));
+    }
+
+    #[tokio::test]
+    async fn forecasts_outlast_the_daemon() {
+        let directory = tempfile::tempdir().unwrap();
+        let helper = Helper {
+            directory: directory.path().to_owned(),
+            command: Vec::new(),
+            transient_unit: None,
+        };
+        let mut state = State::default();
+        state.forecasts.restart_ms = Some(9_000);
+        state
+            .forecasts
+            .rollback
+            .add_restart(Duration::from_secs(12));
+        state.save(&helper).await.unwrap();
+        let loaded = State::load(&helper).await.unwrap().forecasts;
+        assert_eq!(loaded.restart_ms(), Some(9_000));
+        assert_eq!(loaded.rollback_restart_ms(), Some(12_000));
+    }
+}

@@ -1,0 +1,69 @@
+//! Measures the secrets in Aegis's vault, so that a rehearsal can time their import.
+//!
+//! Aegis forgets its secrets at a restart, and clients wait while the host imports them again. The
+//! rehearsal, which tries the restart on a copy of the data, never gets the real secrets. It
+//! imports dummy values of the same sizes instead.
+
+use aegis_updates_host_database::aegis::{self, Aegis};
+use aegis_updates_model::data::timing::VaultSize;
+
+use crate::protection::live_files::inspector;
+use crate::protection::session::Session;
+
+/// How many secrets are read at first. Few, because each read adds an entry to the vault's audit log.
+const SIZE_SAMPLE: usize = 64;
+/// How many are read if the first sample is misleading. That fills at most half of the audit log.
+const SIZE_SAMPLE_MAX: usize = 5_000;
+/// The import is too short to be worth timing if the vault is below both of these limits.
+const TIMED_SECRETS_MIN: u64 = 16;
+const TIMED_BYTES_MIN: u64 = 1 << 20;
+
+impl Session<'_> {
+    /// Measures the live vault. Returns `None` if the restart imports no secrets, or too few to time.
+    pub(super) async fn vault_size(&self) -> Option<VaultSize> {
+        let aegis = self.site.adapter.as_aegis().ok()?;
+        let secrets = self.observations.secrets;
+        if !self.site.carries_secrets || secrets == 0 {
+            return None;
+        }
+        let file_bytes = self.vault_file_bytes().await;
+        if secrets < TIMED_SECRETS_MIN && file_bytes.unwrap_or(0) < TIMED_BYTES_MIN {
+            return None;
+        }
+        let sample = sample_secret_sizes(aegis, SIZE_SAMPLE).await;
+        let mut vault = VaultSize {
+            secrets,
+            sample: sample.unwrap_or_default(),
+            file_bytes,
+        };
+        // A few large secrets can dominate the import, and a small sample may have too few or too many
+        // of them. It then contradicts the size of the file.
+        if secrets > SIZE_SAMPLE as u64
+            && vault.is_sample_misleading()
+            && let Some(larger_sample) = sample_secret_sizes(aegis, SIZE_SAMPLE_MAX).await
+        {
+            vault.sample = larger_sample;
+        }
+        Some(vault)
+    }
+
+    /// Returns the size of the vault's file, if it can be found.
+    async fn vault_file_bytes(&self) -> Option<u64> {
+        let data_dir = self.state.location()?.path;
+        if let Ok(bytes) = inspector(&data_dir).and_then(aegis::file_bytes) {
+            return bytes;
+        }
+        // The daemon's sandbox hides the directory, so the root helper has to survey it.
+        let survey = Box::pin(self.survey()).await.ok().flatten()?;
+        survey.vault_bytes
+    }
+}
+
+/// Reads up to `limit` secrets, evenly spread over the vault's list, and returns their sizes in bytes.
+async fn sample_secret_sizes(aegis: &Aegis, limit: usize) -> Option<Vec<u64>> {
+    let names = aegis.list_secrets().await.ok()?;
+    let stride = names.len().div_ceil(limit).max(1);
+    let sampled: Vec<String> = names.into_iter().step_by(stride).collect();
+    let values = aegis.read_each(&sampled).await.ok()?;
+    Some(values.iter().flatten().map(|it| it.len() as u64).collect())
+}
