@@ -276,7 +276,7 @@ impl Executor {
             remarks: Remarks {
                 has_crashed: probe.process_error.is_none() && probe.manager.failure.is_some(),
                 crashes: ledger.crash_count(),
-                recent_crashes: ledger.crash_count(),
+                recent_crashes: ledger.recent_crashes(since_boot_ms()),
                 rolls_back_at_exit: ledger.rolls_back_at_exit(),
                 is_stopped_on_request: ledger.is_stopped_on_request(),
                 unhealthy_reason: probe.process_error.clone().or_else(|| {

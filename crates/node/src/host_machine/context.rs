@@ -89,6 +89,7 @@ impl StepContext<'_> {
         self.ledger.boot = Some(self.now.boot);
         self.ledger.unready_since_ms = self.now.ms;
         self.ledger.expected.process = None;
+        self.ledger.runs.record_reboot(self.now.ms);
         self.ledger.requested_stop = None;
         if let Some(work) = &mut self.ledger.work {
             work.since_ms = self.now.ms;

@@ -1,76 +1,88 @@
-//! Handles unplanned exits of a database that an update has restarted.
+//! Notices the exits of the database from health probes, writes them to the record of runs (`runs`),
+//! and decides when they fail the verification of an update.
 
-use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
 use aegis_updates_model::plans::progress::Step;
-use serde::{Deserialize, Serialize};
 
 use super::context::StepContext;
 use super::input::{HealthProbe, Process};
-use super::ledger::{Ledger, Work};
+use super::ledger::Work;
 use super::reports;
+use super::runs::Cause;
 
 /// This many crashes fail verification immediately, without waiting for the timeout.
 const CRASHES_MAX: u64 = 3;
 
-/// The crashes of one binary. A process that no probe has seen is not counted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Crashes {
-    binary: Option<Digest>,
-    count: u32,
-    latest: Process,
-}
-
-impl Ledger {
-    /// Returns how often the current binary has crashed since a plan started it.
-    pub fn crash_count(&self) -> u32 {
-        let crashes = self.crashes.filter(|it| it.binary == self.expected.digest);
-        crashes.map_or(0, |it| it.count)
+/// Compares the probed process with the expected one, and records an exit or a start. No process is
+/// expected after the host's own stop or a reboot, so neither is taken for an exit here.
+pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
+    let expected_binary = context.ledger.expected.digest;
+    if let Some(expected) = context.ledger.expected.process {
+        let runs = &mut context.ledger.runs;
+        // A stored ledger may have an expected process and no runs.
+        if !runs.is_latest(expected) {
+            runs.record_running(expected, expected_binary, probe.at_ms);
+        }
+        let is_running = probe
+            .process
+            .is_some_and(|it| it.is_same_process(&expected));
+        if !is_running {
+            record_exit(context, expected, probe);
+        }
+    }
+    if let Some(process) = probe.process {
+        let binary = probe.database.digest.or(expected_binary);
+        context
+            .ledger
+            .runs
+            .record_running(process, binary, probe.at_ms);
+        context.memory.last_seen_process = Some(process);
     }
 }
 
-/// Records that the expected process has gone. No process is expected after a planned stop or a
-/// reboot, so neither counts. Nor does the start that follows an operator's stop.
-pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
-    let expected = context.ledger.expected.process;
-    let Some(expected) = expected.filter(|_| !context.ledger.is_stopped_on_request()) else {
+/// Records that `exited` is gone. Runs for every probe up to the first that finds the next process.
+fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) {
+    let cause = find_cause(context, exited, probe);
+    context.ledger.runs.record_end(cause, probe.at_ms);
+    // The plan does not judge the database until it is back from an operator's stop.
+    if context.ledger.is_stopped_on_request() {
         return;
-    };
-    count_crash(context, expected, probe);
-    let (step, memory) = (context.ledger.step(), &mut *context.memory);
+    }
+    let may_be_crash = matches!(cause, Cause::Crash | Cause::Unknown);
+    if may_be_crash && context.ledger.runs.record_possible_crash() {
+        report_unsaved(context, UnsavedExit::Crash);
+    }
+    let step = context.ledger.step();
     match probe.process {
         None if step == Some(Step::Verifying) => {
-            memory.first_exit_ms.get_or_insert(probe.at_ms);
+            context.memory.first_exit_ms.get_or_insert(probe.at_ms);
         }
         // The restart of an unsupervised process is reported as an external change.
-        Some(process) if process.supervised && !process.is_same_process(&expected) => {
-            memory.has_unreported_restart |= step > Some(Step::Verifying);
+        Some(process) if process.supervised => {
+            context.memory.has_unreported_restart |= step > Some(Step::Verifying);
         }
         _ => {}
     }
 }
 
-/// Counts the exit of the `expected` process once, unless a plan or an operator has asked for it.
-fn count_crash(context: &mut StepContext, expected: Process, probe: &HealthProbe) {
-    let is_expected = |process: Process| process.is_same_process(&expected);
-    let is_counted = context
-        .ledger
-        .crashes
-        .is_some_and(|it| is_expected(it.latest));
-    let is_requested = matches!(
-        context.ledger.step(),
-        Some(Step::Restarting | Step::Drained)
-    ) || probe.manager.stopped_by_operator
-        || probe.manager.started_on_request && !probe.is_down();
-    if probe.process.is_some_and(is_expected) || is_counted || is_requested {
-        return;
+/// Returns what this probe shows about why `exited` is gone.
+///
+/// A missing process proves no crash, because `systemctl restart` has such a gap too. The proof is
+/// that the process manager has started the next process automatically.
+fn find_cause(context: &StepContext, exited: Process, probe: &HealthProbe) -> Cause {
+    let manager = &probe.manager;
+    let has_successor = !probe.is_down();
+    // Under PM2, only a daemon that has seen both processes can tell a request from a crash.
+    let last_seen = context.memory.last_seen_process;
+    let has_seen_both = has_successor && last_seen.is_some_and(|it| it.is_same_process(&exited));
+    match context.ledger.step() {
+        Some(Step::Restarting) => Cause::Host,
+        Some(Step::Drained) => Cause::Operator,
+        _ if manager.stopped_by_operator => Cause::Operator,
+        _ if has_successor && manager.started_on_request => Cause::Operator,
+        _ if has_seen_both && manager.restarts > 0 => Cause::Crash,
+        _ => Cause::Unknown,
     }
-    context.ledger.crashes = Some(Crashes {
-        binary: context.ledger.expected.digest,
-        count: context.ledger.crash_count().saturating_add(1),
-        latest: expected,
-    });
-    report_unsaved(context, UnsavedExit::Crash);
 }
 
 /// Has the exit recorded in the node's plan, if one is active.

@@ -23,12 +23,12 @@ use super::action::Effect;
 use super::data_checks::Protection;
 use super::data_loss::DataCopyRecord;
 use super::exit_rollback::RollbackAtExit;
-use super::exits::Crashes;
 use super::fence::LastAttempt;
 use super::input::{Failure, Process};
 use super::part::Part;
 use super::reports;
 use super::requested_stop::RequestedStop;
+use super::runs::Runs;
 
 /// The state that must survive a crash of the daemon or the host.
 ///
@@ -117,9 +117,9 @@ pub struct Ledger {
     /// The progress of a recovery outside a plan. It limits recovery to one attempt per isolation.
     #[serde(rename = "alone")]
     pub recovery: Option<IsolatedRecovery>,
-    /// The crashes since a plan last started the database.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub crashes: Option<Crashes>,
+    /// The database's latest processes, and how each one ended.
+    #[serde(flatten)]
+    pub runs: Runs,
     /// A refused rollback that the process's next exit allows.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_at_exit: Option<RollbackAtExit>,
@@ -285,7 +285,7 @@ impl Ledger {
             expected: KnownDatabase::default(),
             reported: None,
             recovery: None,
-            crashes: None,
+            runs: Runs::default(),
             rollback_at_exit: None,
             requested_stop: None,
         }
@@ -331,7 +331,7 @@ impl Ledger {
             external_binary: self.external_binary,
             accepted: self.accepted,
             expected: self.expected,
-            crashes: self.crashes,
+            runs: self.runs,
             rollback_at_exit: self.rollback_at_exit,
             ..Self::new(self.node)
         }

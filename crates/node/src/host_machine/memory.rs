@@ -14,7 +14,7 @@ use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::progress::Step;
 
-use super::input::{Acknowledgement, AppliedState, HealthProbe};
+use super::input::{Acknowledgement, AppliedState, HealthProbe, Process};
 use super::ledger::{IsolatedRecovery, Ledger, Phase};
 use super::part::{DrainPart, RejoinPart};
 use super::statements::Tracker;
@@ -52,6 +52,8 @@ pub struct Memory {
     pub changed_ms: u64,
     /// A probe was requested and has not arrived yet.
     pub probe_requested: bool,
+    /// The latest process that a probe has found.
+    pub last_seen_process: Option<Process>,
     /// The time and binary of recent restarts that this agent did not cause, oldest first.
     pub restarts: Vec<(u64, Option<Digest>)>,
     /// The process manager's restart count when it was first read after a planned start.

@@ -50,6 +50,7 @@
 //! | `part` | The substeps of each phase, as the ledger stores them |
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
 //! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
+//! | `runs` | The record of the database's processes, and the crash counts |
 //! | `requested_stop` | An operator's stop of the database during a plan |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `exit_rollback` | The rollback that waits for the exit of a process whose memory holds data |
@@ -98,6 +99,7 @@ mod health_gate;
 mod isolation;
 mod requested_stop;
 mod restore;
+mod runs;
 
 mod data_checks;
 mod delivery;

@@ -18,6 +18,7 @@ use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, HealthProbe, Process};
 use super::ledger::{Phase, Work};
+use super::runs::{Cause, Starter};
 use super::{data_checks, drain, exits, reports, requested_stop};
 
 /// Handles a probe result.
@@ -266,16 +267,20 @@ pub(super) fn record_effect_result(
         }
         (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
         (Effect::Flush { .. }, EffectOutput::Data(outcome)) => drain::export_done(context, outcome),
-        // The host has killed a hung database.
-        (Effect::Stop { .. }, EffectOutput::Data(outcome)) => {
+        (Effect::Stop { .. }, _) => {
+            context.ledger.runs.record_end(Cause::Host, context.now.ms);
             forget_process(context);
-            data_checks::report_outcome(context, outcome.clone());
         }
-        (Effect::Stop { .. }, _) => forget_process(context),
         (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
             forget_process(context);
             context.memory.restart_count_baseline = None;
-            context.ledger.crashes = None;
+            let starter = match context.ledger.step() {
+                // A rollback's last attempt (see `fence`) can start in `Verifying`.
+                Some(Step::Restarting | Step::Verifying) => Starter::Plan,
+                _ => Starter::Recovery,
+            };
+            let runs = &mut context.ledger.runs;
+            runs.record_start(*process, *digest, starter, context.now.ms);
             context.ledger.swapped = false;
             context.ledger.awaiting_restore = None;
             // The last comparison was of another process.

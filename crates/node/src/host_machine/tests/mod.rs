@@ -28,6 +28,7 @@ mod isolation;
 mod lost_probes;
 mod own_trouble;
 mod requested_stop;
+mod runs;
 mod settings;
 
 mod data_checks;

@@ -1,0 +1,227 @@
+//! The record of the database's latest runs on this host, in a plan or not (R31 in
+//! `docs/internals/invariants.md`). A *run* is one database process, from its start to its exit.
+//!
+//! The record is part of the ledger, the host's durable state. `exits` writes it, and two counts are
+//! derived from it:
+//!
+//! | Count | Includes | Starts over |
+//! |---|---|---|
+//! | `crash_count` | Every exit that may have been a crash, because a plan must assume unsaved data | When the host starts the database |
+//! | `recent_crashes` | Only proven crashes, because they raise an alarm | When a plan starts the database |
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::duration::Millis;
+use serde::{Deserialize, Serialize};
+
+use super::input::Process;
+use super::ledger::Ledger;
+
+/// The number of runs in the record, which also limits `recent_crashes`.
+const RUNS_MAX: usize = 16;
+/// How long a crash is recent.
+const RECENT: Millis = Millis::seconds(3_600);
+
+/// The latest runs. Times are in boot-time milliseconds.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Runs {
+    /// Oldest first. Only the last one can be without an end.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    runs: Vec<Run>,
+    /// The tally of the runs that precede `runs`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(rename = "crashes")]
+    earlier: Option<Tally>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Run {
+    binary: Option<Digest>,
+    process: Process,
+    /// When the host first saw the process.
+    started_ms: u64,
+    started_by: Starter,
+    end: Option<End>,
+    /// A probe found the process gone and no request that explains it. A later probe may find one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    may_have_crashed: bool,
+    /// The host has rebooted since, so the run's times are not comparable with the clock.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_from_earlier_boot: bool,
+}
+
+/// Who started a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(super) enum Starter {
+    /// The process manager or an operator.
+    Other,
+    /// This host, to bring the database back without a plan's restart.
+    Recovery,
+    /// This host, in an update, a restart or a rollback.
+    Plan,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct End {
+    /// When the host noticed the exit.
+    at_ms: u64,
+    cause: Cause,
+}
+
+/// Why a run ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Cause {
+    /// There is no evidence yet. The way in which the next process starts often provides it.
+    Unknown,
+    /// The process crashed or was killed.
+    Crash,
+    /// An operator stopped or restarted it, through the process manager or during a drain.
+    Operator,
+    /// This host stopped it.
+    Host,
+    Reboot,
+}
+
+/// The consecutive possible crashes of one binary since the host last started the database.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+struct Tally {
+    binary: Option<Digest>,
+    count: u32,
+    /// The last process that was counted.
+    latest: Process,
+}
+
+impl Tally {
+    /// Returns the tally after `run`, given the tally before it.
+    fn add(before: Option<Self>, run: &Run) -> Option<Self> {
+        let before = before.filter(|_| run.started_by == Starter::Other);
+        if !run.may_have_crashed {
+            return before;
+        }
+        Some(Self {
+            binary: run.binary,
+            count: Self::count_for(before, run.binary).saturating_add(1),
+            latest: run.process,
+        })
+    }
+
+    fn count_for(tally: Option<Self>, binary: Option<Digest>) -> u32 {
+        let tally = tally.filter(|tally| tally.binary == binary);
+        tally.map_or(0, |tally| tally.count)
+    }
+}
+
+impl Runs {
+    /// Whether the latest run is that of `process`, ended or not.
+    pub(super) fn is_latest(&self, process: Process) -> bool {
+        let latest = self.runs.last();
+        latest.is_some_and(|run| run.process.is_same_process(&process))
+    }
+
+    /// Records that `process` is running. Begins a run unless the process already has one.
+    pub(super) fn record_running(&mut self, process: Process, binary: Option<Digest>, at_ms: u64) {
+        if let Some(run) = self.runs.last_mut()
+            && run.end.is_none()
+        {
+            if run.process.is_same_process(&process) {
+                run.binary = binary;
+                return;
+            }
+            self.record_end(Cause::Unknown, at_ms);
+        }
+        if self.runs.len() >= RUNS_MAX {
+            let oldest = self.runs.remove(0);
+            self.earlier = Tally::add(self.earlier, &oldest);
+        }
+        self.runs.push(Run {
+            binary,
+            process,
+            started_ms: at_ms,
+            started_by: Starter::Other,
+            end: None,
+            may_have_crashed: false,
+            is_from_earlier_boot: false,
+        });
+    }
+
+    /// Records a start by this host. The process may be known already, because the process manager
+    /// can be faster.
+    pub(super) fn record_start(
+        &mut self,
+        process: Process,
+        binary: Digest,
+        starter: Starter,
+        at_ms: u64,
+    ) {
+        self.record_running(process, Some(binary), at_ms);
+        if let Some(run) = self.runs.last_mut() {
+            run.started_by = run.started_by.max(starter);
+        }
+    }
+
+    /// Ends the latest run. If it has ended already, this only replaces an unknown cause.
+    pub(super) fn record_end(&mut self, cause: Cause, at_ms: u64) {
+        let Some(run) = self.runs.last_mut() else {
+            return;
+        };
+        let end = run.end.get_or_insert(End { at_ms, cause });
+        // The host's stop and a reboot do not explain an exit that preceded them.
+        if end.cause == Cause::Unknown && matches!(cause, Cause::Crash | Cause::Operator) {
+            end.cause = cause;
+        }
+    }
+
+    /// Adds the latest run's exit to `crash_count`. Returns false if it was counted before.
+    pub(super) fn record_possible_crash(&mut self) -> bool {
+        let counted = self.tally().map(|tally| tally.latest);
+        let Some(run) = self.runs.last_mut() else {
+            return false;
+        };
+        let is_new = counted.is_none_or(|counted| !counted.is_same_process(&run.process));
+        run.may_have_crashed |= is_new;
+        is_new
+    }
+
+    pub(super) fn record_reboot(&mut self, now_ms: u64) {
+        self.record_end(Cause::Reboot, now_ms);
+        for run in &mut self.runs {
+            run.is_from_earlier_boot = true;
+        }
+    }
+
+    fn tally(&self) -> Option<Tally> {
+        self.runs.iter().fold(self.earlier, Tally::add)
+    }
+
+    /// Returns the run that a plan last started and all later ones.
+    fn since_last_plan(&self) -> impl Iterator<Item = &Run> {
+        let is_planned = |run: &Run| run.started_by == Starter::Plan;
+        let first = self.runs.iter().rposition(is_planned).unwrap_or(0);
+        self.runs.iter().skip(first)
+    }
+}
+
+impl Run {
+    fn has_crashed_recently(&self, now_ms: u64) -> bool {
+        let is_recent_crash =
+            |end: End| end.cause == Cause::Crash && now_ms.saturating_sub(end.at_ms) < RECENT.0;
+        !self.is_from_earlier_boot && self.end.is_some_and(is_recent_crash)
+    }
+}
+
+impl Ledger {
+    /// Returns how often the current binary may have crashed since this host last started the
+    /// database. A process that no probe has seen is not counted.
+    pub fn crash_count(&self) -> u32 {
+        Tally::count_for(self.runs.tally(), self.expected.digest)
+    }
+
+    /// Returns how often the current binary is known to have crashed in the hour before `now_ms`, on
+    /// the boot-time clock. Crashes before a plan's restart or a reboot are not counted.
+    pub fn recent_crashes(&self, now_ms: u64) -> u32 {
+        let crashes = self
+            .runs
+            .since_last_plan()
+            .filter(|run| run.binary == self.expected.digest && run.has_crashed_recently(now_ms));
+        u32::try_from(crashes.count()).unwrap_or(u32::MAX)
+    }
+}
