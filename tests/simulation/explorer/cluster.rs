@@ -247,7 +247,12 @@ impl Model {
                 .take_if(|stale_entry| stale_entry.0 != node.machine);
             drop(stale_entry);
             let cached = node.cached_fingerprint.get_or_insert_with(|| {
-                let fingerprint_digest = Digest::of(format!("{:?}", node.machine).as_bytes());
+                // Decisions depend on past runs only through their crash count.
+                let mut machine = node.machine.clone();
+                let crash_count = machine.ledger.crash_count();
+                machine.ledger.runs = Default::default();
+                machine.memory.last_seen_process = None;
+                let fingerprint_digest = Digest::of(format!("{machine:?}{crash_count}").as_bytes());
                 Rc::new((node.machine.clone(), fingerprint_digest))
             });
             let model = &node.model;

@@ -535,6 +535,7 @@ impl World {
             remarks: Remarks {
                 problem: machine.ledger.missing_data.clone(),
                 crashes: machine.ledger.crash_count(),
+                recent_crashes: machine.ledger.recent_crashes(member.boot_ms(self.now)),
                 rolls_back_at_exit: machine.ledger.rolls_back_at_exit(),
                 is_stopped_on_request: machine.ledger.is_stopped_on_request(),
                 data: member.host.data.records.status(),
