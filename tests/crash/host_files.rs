@@ -140,7 +140,7 @@ impl HostFiles {
         // Save twice: a daemon's first write replaces the files, and later ones overwrite them in
         // place.
         file.save(&ledger).map_err(format_error)?;
-        ledger.sequence += 1;
+        ledger.reports.sequence += 1;
         file.save(&ledger).map_err(format_error)
     }
 

@@ -212,7 +212,7 @@ impl HostEffects for ModelHost {
         probe: &'a HealthProbe,
         _: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
-        Box::pin(async move { sample_of(ledger, probe, ledger.ready) })
+        Box::pin(async move { sample_of(ledger, probe, ledger.rotation.ready) })
     }
 
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>> {
@@ -236,7 +236,7 @@ async fn ledger_records_each_action_for_its_whole_duration() {
         async || {
             let ledger = model.inner().persisted_ledger.clone();
             ledger.in_flight.is_none()
-                && ledger.backed_up == ledger.last_good.map(|good| good.digest)
+                && ledger.binaries.backed_up == ledger.binaries.last_good.map(|good| good.digest)
         },
     )
     .await;

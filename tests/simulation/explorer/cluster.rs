@@ -251,14 +251,14 @@ impl Model {
                 let mut machine = node.machine.clone();
                 let crash_count = machine.ledger.crash_count();
                 machine.ledger.runs = Default::default();
-                machine.memory.last_seen_process = None;
+                machine.memory.exits.last_seen_process = None;
                 let fingerprint_digest = Digest::of(format!("{machine:?}{crash_count}").as_bytes());
                 Rc::new((node.machine.clone(), fingerprint_digest))
             });
             let model = &node.model;
             // A file that the ledger does not record is prepared again before any swap. The model's
             // other flags follow from these values, because this plan never locks a binary.
-            let prepared = node.machine.ledger.prepared.and(model.prepared);
+            let prepared = node.machine.ledger.binaries.prepared.and(model.prepared);
             let files = (
                 cached.1,
                 model.installed,

@@ -132,7 +132,7 @@ impl Driver {
             drain_renewed_at: None,
             running_effect: None,
             latest_probe: None,
-            ready: self.host.ledger.ready,
+            ready: self.host.ledger.rotation.ready,
         };
         let mut changes = self.link.changes();
         let mut ticks = interval(TICK);
@@ -192,7 +192,9 @@ impl Driver {
             self.start_probe(background);
         }
         self.send_sample(background);
-        if self.host.ledger.drained && is_due(background.drain_renewed_at, DRAIN_RENEWAL_INTERVAL) {
+        if self.host.ledger.rotation.drained
+            && is_due(background.drain_renewed_at, DRAIN_RENEWAL_INTERVAL)
+        {
             self.renew_drain(background);
         }
         Ok(())
@@ -360,7 +362,7 @@ impl Driver {
         background.probed_at = Some(Instant::now());
         let (_, probe_timeout) = self.host.probe_timing();
         let (effects, events) = (self.effects.clone(), background.events.clone());
-        let drained = self.host.ledger.drained;
+        let drained = self.host.ledger.rotation.drained;
         tokio::spawn(async move {
             let time_limit = PROBE_TIMEOUT.saturating_add(probe_timeout.as_duration());
             let probe = timeout(time_limit, effects.probe(drained, probe_timeout)).await;

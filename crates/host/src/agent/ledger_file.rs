@@ -112,7 +112,7 @@ mod tests {
         let file = LedgerFile::new(directory.path(), directory.path());
         let name: NodeName = "node-1".parse().unwrap();
         let mut ledger = file.load(&name).unwrap();
-        ledger.sequence = 7;
+        ledger.reports.sequence = 7;
         file.save(&ledger).unwrap();
         assert_eq!(file.load(&name).unwrap(), ledger);
 
@@ -124,7 +124,7 @@ mod tests {
         // Each new last good binary reaches the allowlist. The ledger files are removed first,
         // because they also contain the digest.
         for binary in [b"one", b"two"] {
-            ledger.last_good = Some(Binary {
+            ledger.binaries.last_good = Some(Binary {
                 version: "1.0.0".to_owned(),
                 digest: Digest::of(binary),
             });

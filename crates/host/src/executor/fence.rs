@@ -49,7 +49,7 @@ impl Executor {
             return Ok(());
         };
         let is_restarting = |ledger: &Ledger| {
-            ledger.holds_writes
+            ledger.data.holds_writes
                 || matches!(
                     ledger.step(),
                     Some(Step::BackingUp | Step::Swapping | Step::Restarting)

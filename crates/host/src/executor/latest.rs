@@ -45,7 +45,7 @@ impl Latest {
     /// Whether the installed binary is known to be at rest: no update, rollback or action is in
     /// progress, and no swapped binary awaits its first start.
     pub(crate) fn is_idle(&self) -> bool {
-        self.is_between_actions() && self.ledger.as_ref().is_some_and(|it| !it.swapped)
+        self.is_between_actions() && self.ledger.as_ref().is_some_and(|it| !it.binaries.swapped)
     }
 
     /// Like `is_idle`, but also true if a failed plan has installed a binary that it never started.
@@ -73,7 +73,7 @@ impl Latest {
             ) && (!ledger.outbox.is_empty() || now_ms < work.since_ms + ROLLBACK_WAIT_MS)
         });
         // Under the start lock, the data may still be that of the previous binary.
-        let is_unstarted = ledger.swapped || self.probe.as_ref()?.manager.is_start_locked;
+        let is_unstarted = ledger.binaries.swapped || self.probe.as_ref()?.manager.is_start_locked;
         let is_left = self.updating_to().is_none() && !is_unstarted && !has_just_failed;
         // A database that is down runs no other binary.
         let runs_no_other = database.digest.is_none() || database.digest == database.installed;

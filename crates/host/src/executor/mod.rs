@@ -367,7 +367,8 @@ impl HostEffects for Executor {
         self.record_needed(ledger);
         self.latest
             .send_modify(|it| it.ledger = Some(ledger.clone()));
-        self.is_in_rotation.store(ledger.ready, Ordering::Relaxed);
+        self.is_in_rotation
+            .store(ledger.rotation.ready, Ordering::Relaxed);
         let (file, ledger) = (self.ledger.clone(), ledger.clone());
         Box::pin(run_blocking(move || file.save(&ledger)))
     }

@@ -230,7 +230,7 @@ impl Executor {
         let replication = probe.replication.as_ref().filter(|_| healthy);
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
         let drift = probe.manager.drift.clone();
-        let missing_data = ledger.missing_data.as_ref();
+        let missing_data = ledger.data.missing_data.as_ref();
         let process_problem = || {
             probe
                 .manager

@@ -57,7 +57,7 @@ impl Executor {
     /// until the node is back in rotation.
     pub(super) fn with_settings(&self, status: ManagerStatus) -> ManagerStatus {
         let latest = self.latest.borrow();
-        let is_out = latest.ledger.as_ref().is_some_and(|it| !it.ready);
+        let is_out = latest.ledger.as_ref().is_some_and(|it| !it.rotation.ready);
         let work = latest.work().filter(|work| match &work.phase {
             Phase::Answered { answer, .. } => {
                 is_out && work.past_commit_point && matches!(answer, IntentResult::Failed { .. })

@@ -5,17 +5,15 @@
 //! operations that they share.
 
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::limits::HEALTH_AGE_MAX;
 use aegis_updates_model::base::now::Now;
 use aegis_updates_model::fleet::observation::{Notice, Report};
-use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::progress::Step;
 
 use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
-use super::part::SwapPart;
+use super::part::{Progress, SwapPart};
 use super::{
     data_checks, data_loss, drain, exit_rollback, isolation, permits, probes, reports, restore,
     revert, statements, work,
@@ -51,7 +49,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     };
     context.handle_reboot();
     context.handle_input(input);
-    if context.memory.started {
+    if context.memory.started_ms.is_some() {
         // Earlier inputs are only recorded: nothing runs until `Input::Restarted` has arrived.
         permits::accept_new_generation(&mut context);
         for _ in 0..TRANSITIONS_MAX {
@@ -87,7 +85,7 @@ impl StepContext<'_> {
             return;
         }
         self.ledger.boot = Some(self.now.boot);
-        self.ledger.unready_since_ms = self.now.ms;
+        self.ledger.rotation.unready_since_ms = self.now.ms;
         self.ledger.expected.process = None;
         self.ledger.runs.record_reboot(self.now.ms);
         self.ledger.requested_stop = None;
@@ -116,18 +114,14 @@ impl StepContext<'_> {
             }
             Input::DataLost(lost) => drain::report_unless_accepted(self, lost),
             Input::CrashChecked(outcome) => data_checks::report_outcome(self, outcome),
-            Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
-            Input::SkippedWaits(waits) => self.memory.skipped_waits = waits,
+            Input::Balancers(acknowledgement) => {
+                self.memory.balancers.acknowledgement = acknowledgement
+            }
+            Input::SkippedWaits(waits) => self.memory.balancers.skipped_waits = waits,
             Input::Statements { at_ms, reading } => {
                 statements::handle_reading(self, at_ms, reading)
             }
-            Input::Contact { at_ms } => {
-                let last_ms = self.memory.contact_ms.unwrap_or(at_ms);
-                if at_ms.saturating_sub(last_ms) > HEALTH_AGE_MAX.0 {
-                    self.memory.reconnected_ms = Some(at_ms);
-                }
-                self.memory.contact_ms = self.memory.contact_ms.max(Some(at_ms));
-            }
+            Input::Contact { at_ms } => self.memory.contact.record(at_ms),
         }
     }
 
@@ -135,8 +129,7 @@ impl StepContext<'_> {
     /// whatever it could have changed is probed again and is not reported as an external change.
     fn handle_daemon_start(&mut self) {
         *self.memory = Memory {
-            started: true,
-            started_ms: self.now.ms,
+            started_ms: Some(self.now.ms),
             changed_ms: self.now.ms,
             ..Memory::default()
         };
@@ -154,16 +147,17 @@ impl StepContext<'_> {
             work.since_ms = self.now.ms;
             if work.phase == Phase::At(Step::Swapping) {
                 // Repeat the step from its first part, which verifies the prepared binary again.
-                work.part = SwapPart::VerifyFile.into();
+                work.progress.part = SwapPart::VerifyFile.into();
             }
         }
         exit_rollback::handle_daemon_start(self);
         // Restart the drain grace period. The previous daemon may have persisted `ready = false`
         // and crashed before any load balancer noticed.
-        if !self.ledger.ready {
-            self.ledger.unready_since_ms = self.now.ms;
+        if !self.ledger.rotation.ready {
+            self.ledger.rotation.unready_since_ms = self.now.ms;
         }
-        self.actions.push(Action::SetReady(self.ledger.ready));
+        self.actions
+            .push(Action::SetReady(self.ledger.rotation.ready));
         self.request_probe();
     }
 
@@ -253,35 +247,6 @@ impl StepContext<'_> {
         self.now.ms.saturating_sub(since_ms)
     }
 
-    /// Whether the load balancers can be assumed to follow the node's readiness, which has not
-    /// changed since `since_ms`. That is so once all have acknowledged it, or after `wait`.
-    pub(crate) fn balancers_follow(&self, work: &Work, since_ms: u64, wait: BalancerWait) -> bool {
-        let is_acknowledged = self.memory.balancers.is_some_and(|acknowledgement| {
-            acknowledgement.ready == self.ledger.ready && acknowledgement.since_ms >= since_ms
-        });
-        is_acknowledged
-            || self.skips(work, wait)
-            || self.elapsed(since_ms) >= wait.duration(&work.intent.deadlines).0
-    }
-
-    /// An operator's drain skips nothing, because it makes no client wait.
-    pub(crate) fn skips(&self, work: &Work, wait: BalancerWait) -> bool {
-        work.intent.goal.target_binary().is_some() && self.memory.skipped_waits.contains(&wait)
-    }
-
-    /// Puts the node in or out of rotation. A node whose data is not verified always stays out, so
-    /// that clients never read an incomplete database.
-    pub(crate) fn set_ready(&mut self, ready: bool) {
-        let ready = ready && !data_checks::is_comparison_due(self);
-        if self.ledger.ready != ready {
-            self.ledger.ready = ready;
-            if !ready {
-                self.ledger.unready_since_ms = self.now.ms;
-            }
-            self.actions.push(Action::SetReady(ready));
-        }
-    }
-
     /// Modifies the current work, if there is any.
     pub(crate) fn update_work(&mut self, change: impl FnOnce(&mut Work)) {
         if let Some(work) = &mut self.ledger.work {
@@ -292,9 +257,7 @@ impl StepContext<'_> {
     /// Moves to the next part of the current step.
     pub(crate) fn next_part(&mut self) -> Flow {
         self.update_work(|work| {
-            work.part = work.part.following();
-            work.failed_attempts = 0;
-            work.failure = None;
+            work.progress = Progress::at(work.progress.part.following());
         });
         Flow::Continue
     }
@@ -302,7 +265,7 @@ impl StepContext<'_> {
     /// Clears the work's failure, so that the current part runs again after `delay`.
     pub(crate) fn retry_after(&mut self, delay: Millis) -> Flow {
         self.memory.retry_at_ms = self.now.ms.saturating_add(delay.0);
-        self.update_work(|work| work.failure = None);
+        self.update_work(|work| work.progress.failure = None);
         Flow::Continue
     }
 

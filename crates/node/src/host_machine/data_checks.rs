@@ -39,6 +39,22 @@ const RETRY_PAUSE: Millis = Millis(500);
 /// How often a rehearsal or a `Protect` is tried if its failure may pass.
 const ATTEMPTS_MAX: u32 = 3;
 
+/// The ledger's record of which data checks the node still needs. It outlasts the work, because
+/// the node must stay out of rotation until they pass.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DataVerification {
+    /// Writes that peers replicated while the database was down may be stored, waiting for a
+    /// `Replay`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub holds_writes: bool,
+    /// The database may have been restarted, and its data has not been compared since.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unverified: bool,
+    /// Why the last comparison failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missing_data: Option<String>,
+}
+
 /// An effect that belongs to the data checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataEffect {
@@ -175,9 +191,10 @@ impl DataEffect {
 /// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
 pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let task = data_task(context, work)?;
-    Some(match &work.failure {
+    Some(match &work.progress.failure {
         Some(failure)
-            if failure.kind == FailureKind::Transient && work.failed_attempts < ATTEMPTS_MAX =>
+            if failure.kind == FailureKind::Transient
+                && work.progress.failed_attempts < ATTEMPTS_MAX =>
         {
             context.retry_after(RETRY_PAUSE)
         }
@@ -190,7 +207,7 @@ pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
 
 /// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
 pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let task = data_task(context, work).filter(|_| work.protection.is_none())?;
+    let task = data_task(context, work).filter(|_| work.restart.protection.is_none())?;
     let effect = begin_protection(context, task);
     Some(context.run_for_work(effect))
 }
@@ -199,21 +216,25 @@ pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flo
 /// if the daemon crashes during the effect.
 pub(super) fn begin_protection(context: &mut StepContext, task: DataTask) -> Effect {
     context.set_ready(false);
-    (context.ledger.holds_writes, context.ledger.is_unverified) = (true, true);
+    (
+        context.ledger.data.holds_writes,
+        context.ledger.data.is_unverified,
+    ) = (true, true);
     Effect::Data(DataEffect::Protect(task))
 }
 
 /// Retries a `Protect` whose failure may pass. A healthy database soon returns to rotation instead,
 /// but one that does not serve has nothing better to do until the deadline.
 pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let failure = work.failure.as_ref()?;
+    let failure = work.progress.failure.as_ref()?;
     let probe = context.memory.probe.as_ref();
-    let could_serve =
-        probe.is_some_and(|probe| probe.database.healthy) && context.ledger.missing_data.is_none();
-    let has_time = work.failed_attempts < ATTEMPTS_MAX
+    let could_serve = probe.is_some_and(|probe| probe.database.healthy)
+        && context.ledger.data.missing_data.is_none();
+    let has_time = work.progress.failed_attempts < ATTEMPTS_MAX
         || !could_serve && context.elapsed(work.since_ms) < work.intent.deadlines.verify.0;
     let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
-    (context.ledger.is_unverified && may_pass && has_time).then(|| context.retry_after(RETRY_PAUSE))
+    (context.ledger.data.is_unverified && may_pass && has_time)
+        .then(|| context.retry_after(RETRY_PAUSE))
 }
 
 /// Keeps the node out of rotation until it is verified, because the database is about to be started
@@ -225,15 +246,15 @@ pub(super) fn expect_unplanned_start(context: &mut StepContext) {
         .is_some()
     {
         context.set_ready(false);
-        context.ledger.is_unverified = true;
+        context.ledger.data.is_unverified = true;
     }
 }
 
 /// Whether a `Compare` must pass before the node may serve.
 pub(super) fn is_comparison_due(context: &StepContext) -> bool {
-    let protection = context.work().and_then(|work| work.protection);
-    context.ledger.is_unverified
-        || context.ledger.missing_data.is_some()
+    let protection = context.work().and_then(|work| work.restart.protection);
+    context.ledger.data.is_unverified
+        || context.ledger.data.missing_data.is_some()
         || protection.is_some_and(|protection| protection.comparison_due)
 }
 
@@ -241,13 +262,14 @@ pub(super) fn is_comparison_due(context: &StepContext) -> bool {
 /// Returns `None` when clients may return.
 pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let effect = due_effect(context)?;
-    let Some(failure) = &work.failure else {
+    let Some(failure) = &work.progress.failure else {
         return Some(context.run_for_work(Effect::Data(effect)));
     };
     // Missing data fails the node at once. Any other failure is retried until the deadline, and at
     // least once, because a single attempt can outlast that.
     let deadlines = &work.intent.deadlines;
-    let is_late = |limit_ms| work.failed_attempts > 1 && context.elapsed(work.since_ms) >= limit_ms;
+    let is_late =
+        |limit_ms| work.progress.failed_attempts > 1 && context.elapsed(work.since_ms) >= limit_ms;
     let (class, is_final) = match (effect, failure.kind) {
         (DataEffect::Compare, FailureKind::Permanent) => (Class::HealthGateFailed, true),
         (DataEffect::Compare, _) => (Class::RejoinFailed, is_late(deadlines.verify.0)),
@@ -270,14 +292,18 @@ pub(super) fn due_effect(context: &StepContext) -> Option<DataEffect> {
     if is_comparison_due(context) {
         return Some(DataEffect::Compare);
     }
-    context.ledger.holds_writes.then_some(DataEffect::Replay)
+    context
+        .ledger
+        .data
+        .holds_writes
+        .then_some(DataEffect::Replay)
 }
 
 /// Records why a comparison failed, for `status`.
 pub(super) fn comparison_failed(context: &mut StepContext, failure: &Failure) {
     let is_in_progress = context.work().is_some_and(|work| !work.is_answered());
     if failure.kind == FailureKind::Permanent || !is_in_progress {
-        context.ledger.missing_data = Some(failure.detail.clone());
+        context.ledger.data.missing_data = Some(failure.detail.clone());
     }
 }
 
@@ -314,28 +340,31 @@ pub(super) fn data_effect_done(
     match effect {
         DataEffect::Rehearse(_) => {}
         DataEffect::Protect(_) => {
-            context.ledger.holds_writes = protection.holds_writes;
-            context.ledger.is_unverified = protection.comparison_due;
+            context.ledger.data.holds_writes = protection.holds_writes;
+            context.ledger.data.is_unverified = protection.comparison_due;
             // An isolated host also protects the data, outside any work.
             let is_planned = matches!(
                 context.ledger.step(),
                 Some(Step::BackingUp | Step::Restarting)
             );
             if context.ledger.recovery.is_none() || is_planned {
-                context.update_work(|work| work.protection = Some(protection));
+                context.update_work(|work| work.restart.protection = Some(protection));
             }
         }
         DataEffect::Compare => {
-            (context.ledger.missing_data, context.ledger.is_unverified) = (None, false);
+            (
+                context.ledger.data.missing_data,
+                context.ledger.data.is_unverified,
+            ) = (None, false);
             // Only a `Replay` keeps the next comparison from reporting these losses again.
-            context.ledger.holds_writes |= has_lost;
+            context.ledger.data.holds_writes |= has_lost;
             context.update_work(|work| {
-                if let Some(protection) = &mut work.protection {
+                if let Some(protection) = &mut work.restart.protection {
                     protection.comparison_due = false;
                 }
             });
         }
-        DataEffect::Replay => context.ledger.holds_writes = false,
+        DataEffect::Replay => context.ledger.data.holds_writes = false,
     }
 }
 
@@ -375,7 +404,12 @@ fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
         .probe
         .as_ref()
         .and_then(|it| it.database.version.as_ref());
-    let current = running.or(context.ledger.last_good.as_ref().map(|it| &it.version));
+    let current = running.or(context
+        .ledger
+        .binaries
+        .last_good
+        .as_ref()
+        .map(|it| &it.version));
     Some(DataTask {
         generation: intent.generation,
         target: target.digest,

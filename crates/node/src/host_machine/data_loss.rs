@@ -56,9 +56,9 @@ pub(super) fn track_client_writes(context: &mut StepContext) {
     } = probe.database;
     // Forget the copy only on a probe taken after the last change to the host, with no binary
     // swap outstanding.
-    let is_fresh = probe.at_ms >= context.memory.changed_ms && !context.ledger.swapped;
+    let is_fresh = probe.at_ms >= context.memory.changed_ms && !context.ledger.binaries.swapped;
     if digest.or(installed) != Some(record.binary) {
-        record.is_outdated |= context.ledger.ready && probe.reports_healthy;
+        record.is_outdated |= context.ledger.rotation.ready && probe.reports_healthy;
     } else if is_fresh && digest == installed {
         context.ledger.data_copy = None;
     }

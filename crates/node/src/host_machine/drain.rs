@@ -4,7 +4,7 @@
 //! These steps precede the swap, so a failure returns the node to rotation unchanged (a revert). A
 //! database that is down is neither drained nor flushed.
 //!
-//! Each step consists of parts (`Work::part`).
+//! Each step consists of parts (see `part`).
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
@@ -42,10 +42,10 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
         context.set_ready(false);
         return work::enter(context, next_step);
     }
-    if let Some(failure) = &work.failure {
+    if let Some(failure) = &work.progress.failure {
         return handle_drain_failure(context, work, failure);
     }
-    match DrainPart::from(work.part) {
+    match DrainPart::from(work.progress.part) {
         DrainPart::Drain => {
             if let Some(flow) = revert_if_recovered(context, work) {
                 return flow;
@@ -53,12 +53,12 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
             context.set_ready(false);
             if !context.balancers_follow(
                 work,
-                context.ledger.unready_since_ms,
+                context.ledger.rotation.unready_since_ms,
                 BalancerWait::DrainGrace,
             ) {
                 return Flow::Wait;
             }
-            context.ledger.drained = true;
+            context.ledger.rotation.drained = true;
             context.run_for_work(Effect::Drain {
                 hooks: work.hooks(),
                 timeout: deadlines.drain,
@@ -91,8 +91,8 @@ fn exports_in_drain(work: &Work) -> bool {
 /// Reports what a reboot keeps and loses. The node then needs a `Compare`, which imports the export
 /// before clients return, and a `Replay` if a listener stores its peers' writes.
 pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
-    context.ledger.is_unverified = true;
-    context.ledger.holds_writes |= outcome.protection.holds_writes;
+    context.ledger.data.is_unverified = true;
+    context.ledger.data.holds_writes |= outcome.protection.holds_writes;
     if !outcome.notes.is_empty() {
         report_notes(context, outcome.notes.clone(), outcome.outlook);
     }
@@ -148,13 +148,13 @@ pub(super) fn drive_drained(context: &mut StepContext) -> Flow {
 fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failure) -> Flow {
     let tolerates_timeout = work.intent.deadlines.in_flight != InFlight::Finish;
     if failure.kind == FailureKind::TimedOut
-        && DrainPart::from(work.part) == DrainPart::AwaitClients
+        && DrainPart::from(work.progress.part) == DrainPart::AwaitClients
         && tolerates_timeout
     {
         return context.next_part();
     }
     // A database that hangs still holds the data that its stop would lose.
-    if failure.is_refusal && DrainPart::from(work.part) == DrainPart::Export {
+    if failure.is_refusal && DrainPart::from(work.progress.part) == DrainPart::Export {
         return work::fail_with_effect_error(context, Step::Draining, Class::DrainFailed, failure);
     }
     handle_tolerable_failure(context, work, failure, Step::Draining, Class::DrainFailed)
@@ -191,7 +191,7 @@ pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &Hea
     if probe.is_down() {
         return work::enter(context, Step::BackingUp);
     }
-    if let Some(failure) = &work.failure {
+    if let Some(failure) = &work.progress.failure {
         return handle_tolerable_failure(
             context,
             work,
@@ -200,7 +200,7 @@ pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &Hea
             Class::FlushFailed,
         );
     }
-    match FlushPart::from(work.part) {
+    match FlushPart::from(work.progress.part) {
         FlushPart::Flush => context.run_for_work(Effect::Flush {
             timeout: work.intent.deadlines.flush,
             hands_over_work: work.intent.deadlines.in_flight == InFlight::Delegate,
@@ -236,7 +236,7 @@ pub(super) fn prepare_files(
     probe: &HealthProbe,
 ) -> Option<Flow> {
     let target_digest = work.intent.goal.target_binary()?.digest;
-    if let Some(failure) = &work.failure {
+    if let Some(failure) = &work.progress.failure {
         return Some(work::fail_with_effect_error(
             context,
             Step::BackingUp,
@@ -245,14 +245,16 @@ pub(super) fn prepare_files(
         ));
     }
     let is_prepared = context.memory.verified_binary == Some(target_digest);
-    match (FilesPart::from(work.part), &work.intent.goal) {
+    match (FilesPart::from(work.progress.part), &work.intent.goal) {
         // Save the rollback target, unless both files are already in place.
         (
             FilesPart::BackUp,
             Goal::Update {
                 rollback_target, ..
             },
-        ) if !(is_prepared && context.ledger.backed_up == Some(rollback_target.digest)) => {
+        ) if !(is_prepared
+            && context.ledger.binaries.backed_up == Some(rollback_target.digest)) =>
+        {
             Some(context.run_for_work(Effect::BackUp {
                 digest: rollback_target.digest,
                 timeout: work.intent.deadlines.backup,
@@ -267,7 +269,7 @@ pub(super) fn prepare_files(
 /// Writes the binary with `target_digest` beside the install path. The ledger records the file
 /// first, so that it is cleaned up even after a crash.
 pub(super) fn prepare(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
-    context.ledger.prepared = Some(target_digest);
+    context.ledger.binaries.prepared = Some(target_digest);
     context.run_for_work(Effect::Prepare {
         digest: target_digest,
         from: match work.intent.goal {

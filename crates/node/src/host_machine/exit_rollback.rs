@@ -54,7 +54,7 @@ impl Ledger {
     /// Whether a start lock serves only that rollback. The installed binary then matches the data, so
     /// the lock may be released while no daemon runs.
     pub fn locks_only_for_exit(&self) -> bool {
-        let is_changing = self.swapped || self.is_restarting() || self.is_restoring();
+        let is_changing = self.binaries.swapped || self.is_restarting() || self.is_restoring();
         self.rollback_at_exit.is_some() && !is_changing
     }
 
@@ -90,7 +90,7 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let pending = context.ledger.rollback_at_exit?;
     let probe = context.memory.probe.clone()?;
     let installed = probe.database.installed?;
-    let is_retry_due = context.now.ms >= context.memory.restore_retry_at_ms;
+    let is_retry_due = context.now.ms >= context.memory.recovery.retry_at_ms;
     if must_reinstall(context, &probe, pending) {
         return is_retry_due.then(|| reinstall(context, &probe, pending.failed));
     }
@@ -101,7 +101,7 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     }
     if installed != pending.failed && pending.stage != Stage::Unlocking {
         // A file that an operator has overwritten keeps its mode, and so the lock.
-        if context.ledger.external_binary == Some(installed) {
+        if context.ledger.binaries.external == Some(installed) {
             return Some(enter(context, Stage::Unlocking));
         }
         // The rollback or plan that has installed the binary is also responsible for its start.
@@ -146,7 +146,9 @@ fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackA
     let ledger = &context.ledger;
     let is_due = match pending.stage {
         Stage::Locked { attempts } => {
-            attempts > 0 && ledger.swapped && ledger.recovery == Some(IsolatedRecovery::Restored)
+            attempts > 0
+                && ledger.binaries.swapped
+                && ledger.recovery == Some(IsolatedRecovery::Restored)
         }
         Stage::Verifying { since_ms } => {
             probe.at_ms.saturating_sub(since_ms) >= revert::deadlines(context).verify.0
@@ -224,7 +226,7 @@ pub(super) fn record_result(
         }
         (Effect::SetStartLock { is_locked: false }, Err(_)) => {
             let retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
-            context.memory.restore_retry_at_ms = retry_at_ms;
+            context.memory.recovery.retry_at_ms = retry_at_ms;
             return;
         }
         (Effect::Start { .. }, _) if stage == Some(Stage::Resuming) => Stage::Unlocking,

@@ -5,6 +5,7 @@ use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
 use aegis_updates_model::plans::progress::Step;
 
 use super::context::StepContext;
+use super::health_streak::HealthStreak;
 use super::input::{HealthProbe, Process};
 use super::ledger::Work;
 use super::reports;
@@ -12,6 +13,19 @@ use super::runs::Cause;
 
 /// This many crashes fail verification immediately, without waiting for the timeout.
 const CRASHES_MAX: u64 = 3;
+
+/// The volatile evidence about the exits of the database.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExitWatch {
+    /// The latest process that a probe of this daemon has found.
+    pub last_seen_process: Option<Process>,
+    /// The process manager's restart count when it was first read after this host's last start.
+    pub restart_count_baseline: Option<u64>,
+    /// When the new process was first found to have exited during verification.
+    pub first_exit_ms: Option<u64>,
+    /// The database restarted after verification, and has not been healthy since.
+    pub has_unreported_restart: bool,
+}
 
 /// Compares the probed process with the expected one, and records an exit or a start. No process is
 /// expected after the host's own stop or a reboot, so neither is taken for an exit here.
@@ -36,7 +50,7 @@ pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
             .ledger
             .runs
             .record_running(process, binary, probe.at_ms);
-        context.memory.last_seen_process = Some(process);
+        context.memory.exits.last_seen_process = Some(process);
     }
 }
 
@@ -55,11 +69,15 @@ fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) 
     let step = context.ledger.step();
     match probe.process {
         None if step == Some(Step::Verifying) => {
-            context.memory.first_exit_ms.get_or_insert(probe.at_ms);
+            context
+                .memory
+                .exits
+                .first_exit_ms
+                .get_or_insert(probe.at_ms);
         }
         // The restart of an unsupervised process is reported as an external change.
         Some(process) if process.supervised => {
-            context.memory.has_unreported_restart |= step > Some(Step::Verifying);
+            context.memory.exits.has_unreported_restart |= step > Some(Step::Verifying);
         }
         _ => {}
     }
@@ -73,7 +91,7 @@ fn find_cause(context: &StepContext, exited: Process, probe: &HealthProbe) -> Ca
     let manager = &probe.manager;
     let has_successor = !probe.is_down();
     // Under PM2, only a daemon that has seen both processes can tell a request from a crash.
-    let last_seen = context.memory.last_seen_process;
+    let last_seen = context.memory.exits.last_seen_process;
     let has_seen_both = has_successor && last_seen.is_some_and(|it| it.is_same_process(&exited));
     match context.ledger.step() {
         Some(Step::Restarting) => Cause::Host,
@@ -101,9 +119,11 @@ pub(super) fn report_recovery(context: &mut StepContext) {
         return;
     };
     let is_verified = context.ledger.step() > Some(Step::Verifying);
-    if std::mem::take(&mut memory.has_unreported_restart) && is_verified {
+    if std::mem::take(&mut memory.exits.has_unreported_restart) && is_verified {
         // The restart may have fallen between two healthy probes.
-        memory.healthy_since_ms = memory.healthy_since_ms.map(|_| probe.at_ms);
+        if let HealthStreak::Good { since_ms, .. } = &mut memory.health {
+            *since_ms = probe.at_ms;
+        }
         let mut detail = "the database restarted unexpectedly after verification".to_owned();
         if let Some(cause) = &probe.manager.failure {
             detail += &format!("; {cause}");
@@ -125,7 +145,9 @@ pub(super) fn verification_failure(
     }
     // A process manager that delays its restarts, or has given up, does not reach that count.
     let grace = work.intent.deadlines.health_grace;
-    let since_exit_ms = probe.at_ms.saturating_sub(context.memory.first_exit_ms?);
+    let since_exit_ms = probe
+        .at_ms
+        .saturating_sub(context.memory.exits.first_exit_ms?);
     (probe.is_down() && since_exit_ms > grace.0).then(|| {
         format!("the database exited during verification, and is not running {grace} later")
     })
@@ -136,13 +158,17 @@ pub(super) fn verification_failure(
 fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> u64 {
     let probed_restarts = context.memory.restarts.iter();
     let probed_restarts = probed_restarts
-        .filter(|(at_ms, _)| *at_ms > work.since_ms)
+        .filter(|restart| restart.at_ms > work.since_ms)
         .count();
     // An earlier probe lacks the attempts to start the binary while its files were being prepared.
     if probe.at_ms < work.since_ms {
         return probed_restarts as u64;
     }
     let count = probe.manager.restarts;
-    let baseline = *context.memory.restart_count_baseline.get_or_insert(count);
+    let baseline = *context
+        .memory
+        .exits
+        .restart_count_baseline
+        .get_or_insert(count);
     (probed_restarts as u64).max(count.saturating_sub(baseline))
 }

@@ -63,16 +63,17 @@ pub(super) fn record_working_binary(context: &mut StepContext, work: &Work) {
     let digest = probe.and_then(|it| it.database.digest);
     let digest =
         digest.filter(|_| is_reversible(context, work) && !data_checks::is_comparison_due(context));
-    context.update_work(|work| work.working_binary = digest);
+    context.update_work(|work| work.restart.working_binary = digest);
 }
 
 /// Records the binary that a rollback has stopped, because the data checks then refused the target.
 /// No other binary reads all the data, so it is started again even if it was unhealthy.
 pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
     let digest = work
+        .restart
         .previous_binary
         .filter(|_| is_reversible(context, work));
-    context.update_work(|work| work.working_binary = digest);
+    context.update_work(|work| work.restart.working_binary = digest);
 }
 
 /// A rollback that restores the whole data directory, or that undoes a hard fork, has no fallback.
@@ -96,7 +97,7 @@ pub(super) fn binary(context: &StepContext) -> Option<Digest> {
             ..
         }
     );
-    work.working_binary.filter(|_| has_failed)
+    work.restart.working_binary.filter(|_| has_failed)
 }
 
 /// Reinstalls that binary, once, while the database does not respond.
@@ -109,19 +110,20 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     }
     // The old binary works after all, or the attempt has failed.
     let has_started = probe.database.healthy && probe.database.digest == Some(target);
-    let was_attempted = context.memory.fallback_for == Some(context.ledger.newest_generation)
+    let was_attempted = context.memory.recovery.fallback_for
+        == Some(context.ledger.newest_generation)
         && context.ledger.recovery == Some(IsolatedRecovery::Restored);
     if has_started || was_attempted {
-        context.update_work(|work| work.working_binary = None);
+        context.update_work(|work| work.restart.working_binary = None);
         return None;
     }
     if probe.responds()
         || probe.manager.stopped_by_operator
-        || context.now.ms < context.memory.restore_retry_at_ms
+        || context.now.ms < context.memory.recovery.retry_at_ms
     {
         return None;
     }
-    context.memory.fallback_for = Some(context.ledger.newest_generation);
+    context.memory.recovery.fallback_for = Some(context.ledger.newest_generation);
     context.ledger.recovery = None;
     Some(restore::begin_restore(context, &probe, Some(digest)))
 }

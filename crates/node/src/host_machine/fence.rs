@@ -12,7 +12,7 @@ use super::context::{Flow, StepContext};
 use super::ledger::{EffectOwner, Phase, Work};
 use super::memory::Host;
 use super::part::RestartPart;
-use super::{probes, reports, swap, work};
+use super::{reports, swap, work};
 
 /// How long clients wait for the leader to order the rollback of a failed update.
 const ROLLBACK_WAIT_MS: u64 = 5_000;
@@ -52,8 +52,12 @@ impl Host {
 fn has_not_started(context: &StepContext, work: &Work, step: Step, class: Class) -> bool {
     match (step, class) {
         (Step::Restarting, Class::LauncherActivationFailed) => {
-            RestartPart::from(work.part) == RestartPart::Start
-                && work.failure.as_ref().is_some_and(|it| !it.is_refusal)
+            RestartPart::from(work.progress.part) == RestartPart::Start
+                && work
+                    .progress
+                    .failure
+                    .as_ref()
+                    .is_some_and(|it| !it.is_refusal)
         }
         // A process that is only slow would also recover with the rules.
         (Step::Verifying, Class::HealthGateFailed) => {
@@ -62,9 +66,10 @@ fn has_not_started(context: &StepContext, work: &Work, step: Step, class: Class)
                 return false;
             };
             let was_restarted = memory
+                .exits
                 .restart_count_baseline
                 .is_some_and(|it| probe.manager.restarts > it);
-            context.ledger.missing_data.is_none()
+            context.ledger.data.missing_data.is_none()
                 && (probe.is_down() || was_restarted || memory.has_crashed(probe))
         }
         _ => false,
@@ -75,12 +80,14 @@ fn has_not_started(context: &StepContext, work: &Work, step: Step, class: Class)
 pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) -> Option<Flow> {
     let (ledger, work) = (&*context.ledger, context.work()?);
     let has_not_started = has_not_started(context, work, step, class);
-    let may_step_aside = work.protection.is_some_and(|it| it.may_step_aside)
-        && work.last_attempt.is_none()
+    let may_step_aside = work.restart.protection.is_some_and(|it| it.may_step_aside)
+        && work.restart.last_attempt.is_none()
         && !work.intent.hard_fork
         && work.intent.backup_to_restore.is_none();
-    (has_not_started && may_step_aside && ledger.holds_writes).then(|| {
-        context.update_work(|it| (it.last_attempt, it.failure) = (Some(LastAttempt::Due), None));
+    (has_not_started && may_step_aside && ledger.data.holds_writes).then(|| {
+        context.update_work(|it| {
+            (it.restart.last_attempt, it.progress.failure) = (Some(LastAttempt::Due), None)
+        });
         Flow::Continue
     })
 }
@@ -92,7 +99,7 @@ pub(super) fn drive_last_attempt(
     step: Step,
 ) -> Option<Flow> {
     let target = work.intent.goal.target_binary()?.digest;
-    (work.last_attempt == Some(LastAttempt::Due)).then(|| match &work.failure {
+    (work.restart.last_attempt == Some(LastAttempt::Due)).then(|| match &work.progress.failure {
         Some(failure) => {
             work::fail_with_effect_error(context, step, Class::LauncherActivationFailed, failure)
         }
@@ -103,9 +110,10 @@ pub(super) fn drive_last_attempt(
 /// Gives the process of the last attempt a verification of its own.
 pub(super) fn last_attempt_started(context: &mut StepContext) {
     let now_ms = context.now.ms;
-    context.update_work(|it| (it.last_attempt, it.since_ms) = (Some(LastAttempt::Started), now_ms));
-    probes::reset_health_counters(context);
-    context.memory.first_exit_ms = None;
+    context.update_work(|it| {
+        (it.restart.last_attempt, it.since_ms) = (Some(LastAttempt::Started), now_ms)
+    });
+    context.memory.begin_verification();
 }
 
 /// Spares a release that has failed to start if its rollback ends in the same way (R14). On files that
@@ -114,10 +122,11 @@ pub(super) fn compare_failed_starts(context: &mut StepContext, step: Step, class
     let Some(work) = context.work() else {
         return;
     };
-    let has_failed = (has_not_started(context, work, step, class) || work.last_attempt.is_some())
-        && work.failure.as_ref().is_none_or(|it| !it.is_own);
+    let has_failed = (has_not_started(context, work, step, class)
+        || work.restart.last_attempt.is_some())
+        && work.progress.failure.as_ref().is_none_or(|it| !it.is_own);
     let plan = (has_failed && !work.intent.restart).then_some(work.intent.plan);
-    let has_own_files = work.protection.is_some_and(|it| it.may_step_aside);
+    let has_own_files = work.restart.protection.is_some_and(|it| it.may_step_aside);
     if !matches!(work.intent.goal, Goal::Rollback { .. }) {
         context.memory.failed_start_in = plan;
     } else if has_own_files && plan.is_some() && plan == context.memory.failed_start_in {

@@ -58,7 +58,7 @@ pub(super) fn fail_if_unhealthy(
         return None;
     }
     let grace = work.intent.deadlines.health_grace;
-    let since = context.memory.unhealthy_since_ms?;
+    let since = context.memory.health.unhealthy_since_ms()?;
     let since = since.max(context.memory.catching_up_ms);
     if context.elapsed(since) <= grace.0 || probe.age_ms(context.now.ms) > HEALTH_AGE_MAX.0 {
         return None;
@@ -77,7 +77,7 @@ fn is_catching_up(context: &StepContext, work: &Work, probe: &HealthProbe) -> bo
     let target = work.intent.goal.target_binary();
     let replication = probe.replication.as_ref();
     work.phase == Phase::At(Step::Rejoining)
-        && RejoinPart::from(work.part) == RejoinPart::AwaitPeers
+        && RejoinPart::from(work.progress.part) == RejoinPart::AwaitPeers
         && replication.is_some_and(|it| it.caught_up.is_err())
         && probe.responds()
         && probe.database.digest == target.map(|it| it.digest)
@@ -121,16 +121,8 @@ pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Optio
     } else if spread.is_cluster_wide(is_caught_up) || awaits_others {
         Some("most other nodes are unhealthy too")
     } else {
-        (replication.is_some() && was_cut_off(context))
+        (replication.is_some() && context.was_cut_off())
             .then_some("the host lost contact with the others")
     };
     cause.filter(|_| is_running)
-}
-
-/// Whether the host has no contact with the cluster, or has only just regained it. After a
-/// partition, a member can take longer than its daemon to reach its peers again.
-fn was_cut_off(context: &StepContext) -> bool {
-    let age = |at_ms: Option<u64>| at_ms.map(|at_ms| context.elapsed(at_ms));
-    age(context.memory.contact_ms).is_some_and(|age| age > HEALTH_AGE_MAX.0)
-        || age(context.memory.reconnected_ms).is_some_and(|age| age <= RECONNECT_GRACE.0)
 }

@@ -29,10 +29,10 @@ use super::{data_checks, data_loss, exit_rollback, fallback, probes, restore, re
 pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
     match context.ledger.recovery {
         Some(IsolatedRecovery::Restoring { part, digest }) => {
-            return Some(restore::drive_restore(context, part.into(), digest));
+            return Some(restore::drive_restore(context, part, digest));
         }
         Some(IsolatedRecovery::Undoing { part, digest }) => {
-            return Some(restore::undo_restore(context, part.into(), digest));
+            return Some(restore::undo_restore(context, part, digest));
         }
         None
         | Some(
@@ -46,7 +46,7 @@ pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
     }
     let applied = context.memory.applied.as_ref();
     let observe_only = applied.is_some_and(|applied| applied.observe_only);
-    if !probes::is_isolated(context) {
+    if !context.is_isolated() {
         return (!observe_only)
             .then(|| replace_external_binary(context))
             .flatten();
@@ -72,8 +72,7 @@ pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
 /// Whether work before its commit point keeps the node out of rotation, or is about to.
 fn keeps_out_of_rotation(context: &StepContext, work: &Work) -> bool {
     let has_started = matches!(work.phase, Phase::At(step) if step != Step::Staging);
-    let out_of_rotation = context.ledger.drained || !context.ledger.ready;
-    has_started || (work.phase == Phase::Accepted && out_of_rotation)
+    has_started || (work.phase == Phase::Accepted && context.ledger.rotation.is_out())
 }
 
 /// Whether a host may stop its database without a permit.
@@ -90,7 +89,7 @@ pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
 
 /// Recovers an unhealthy database on an isolated host.
 fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
-    if !may_stop(context, probe) || context.now.ms < context.memory.restore_retry_at_ms {
+    if !may_stop(context, probe) || context.now.ms < context.memory.recovery.retry_at_ms {
         return None;
     }
     match context.ledger.recovery {
@@ -140,7 +139,7 @@ fn startup_timed_out(context: &StepContext, since_ms: u64) -> bool {
 }
 
 fn is_persistently_unhealthy(context: &StepContext) -> bool {
-    let since_ms = context.memory.unhealthy_since_ms;
+    let since_ms = context.memory.health.unhealthy_since_ms();
     since_ms.is_some_and(|since_ms| startup_timed_out(context, since_ms))
 }
 
@@ -159,7 +158,7 @@ fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Opt
     context.ledger.recovery = Some(IsolatedRecovery::Started {
         at_ms: context.now.ms,
     });
-    context.memory.recovery_began_isolated = true;
+    context.memory.recovery.began_isolated = true;
     data_checks::expect_unplanned_start(context);
     Some(context.run_effect(
         EffectOwner::IsolatedRecovery,
@@ -177,12 +176,13 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     let installed = probe.database.installed;
     let external = context
         .ledger
-        .external_binary
+        .binaries
+        .external
         .filter(|external| Some(*external) == installed);
     // Nothing to repair: the database is healthy, or the binary is not an unaccepted external
     // one.
     let is_healthy = probe.database.healthy;
-    if is_healthy || external.is_none() || external == context.ledger.accepted {
+    if is_healthy || external.is_none() || external == context.ledger.binaries.accepted {
         context.ledger.recovery = None;
         return None;
     }
@@ -194,11 +194,16 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     if already_restored
         || must_wait
         || probe.responds()
-        || context.now.ms < context.memory.restore_retry_at_ms
+        || context.now.ms < context.memory.recovery.retry_at_ms
     {
         return None;
     }
-    let last_good = context.ledger.last_good.as_ref().map(|it| it.digest);
+    let last_good = context
+        .ledger
+        .binaries
+        .last_good
+        .as_ref()
+        .map(|it| it.digest);
     Some(restore::begin_restore(context, &probe, last_good))
 }
 
@@ -225,8 +230,8 @@ pub(super) fn is_in_unresolved_hard_fork(context: &StepContext) -> bool {
 /// Whether a restore from a database backup is incomplete. The data may then be a mix of two
 /// releases, and starting either binary could corrupt it.
 pub(super) fn awaits_restore(context: &StepContext, probe: &HealthProbe) -> bool {
-    context.ledger.awaiting_restore.is_some()
-        && context.ledger.awaiting_restore == probe.database.installed
+    context.ledger.binaries.awaiting_restore.is_some()
+        && context.ledger.binaries.awaiting_restore == probe.database.installed
 }
 
 pub(super) fn failed_after_commit_point(context: &StepContext) -> bool {
@@ -259,7 +264,7 @@ fn rollback_target(context: &StepContext) -> Option<Digest> {
         // soon as that is installed.
         Some(Goal::Update {
             irreversible: true, ..
-        }) => context.ledger.last_good.clone(),
+        }) => context.ledger.binaries.last_good.clone(),
         Some(
             Goal::Update {
                 rollback_target: target,
@@ -268,7 +273,7 @@ fn rollback_target(context: &StepContext) -> Option<Digest> {
             | Goal::Rollback { target, .. },
         ) => Some(target.clone()),
         Some(Goal::Stage { .. } | Goal::Drain | Goal::Revert) | None => {
-            context.ledger.last_good.clone()
+            context.ledger.binaries.last_good.clone()
         }
     };
     fallback::binary(context).or(binary.map(|binary| binary.digest))

@@ -4,35 +4,36 @@
 //! The ledger is plain data, which the daemon stores on `Action::Persist`. Volatile state is in
 //! `memory`.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::base::ids::{Generation, NodeName};
 use aegis_updates_model::data::status::LostData;
-use aegis_updates_model::fleet::intent::{Goal, Intent, PermitKind};
+use aegis_updates_model::fleet::intent::{Intent, PermitKind};
 use aegis_updates_model::fleet::observation::{
-    Database, IntentResult, Notice, Observation, Rejoin, Report,
+    Database, IntentResult, Notice, Observation, Report,
 };
 use aegis_updates_model::plans::progress::Step;
-use aegis_updates_model::plans::spec::Binary;
 use aegis_updates_model::statements::Baseline;
 use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
-use super::data_checks::Protection;
+use super::binaries::Binaries;
+use super::data_checks::DataVerification;
 use super::data_loss::DataCopyRecord;
 use super::exit_rollback::RollbackAtExit;
-use super::fence::LastAttempt;
-use super::input::{Failure, Process};
-use super::part::Part;
-use super::reports;
+use super::input::Process;
+use super::part::{Part, Progress, RestorePart, UndoPart};
+use super::reports::{self, Reported};
 use super::requested_stop::RequestedStop;
+use super::rotation::Rotation;
 use super::runs::Runs;
+use super::swap::Restart;
+use super::verify::PeerEvidence;
 
 /// The state that must survive a crash of the daemon or the host.
 ///
-/// Times are boot-time milliseconds of `boot`. `advance` resets them after a reboot.
+/// Times are boot-time milliseconds of `boot`. `advance` resets them after a reboot. The `serde`
+/// attributes keep the stored JSON one flat object, with the names that every release has written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     /// The name of this host's node.
@@ -47,15 +48,11 @@ pub struct Ledger {
     /// The number of the newest permit attempt, of any kind.
     #[serde(rename = "attempts")]
     pub last_permit_attempt: u64,
-    /// The sequence number of the newest report.
-    pub sequence: u64,
+    #[serde(flatten)]
+    pub reports: Reported,
     /// Reports that have not appeared in the log yet, oldest first. A sequence number is never
     /// reused for a different report.
     pub outbox: Vec<Observation>,
-    /// The losses that the cluster has recorded, and no operator has acknowledged. `cluster recover`
-    /// can discard them, so a host that rejoins reports those that the cluster lacks.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub recorded_losses: Vec<LostData>,
     /// The ID of the newest effect.
     #[serde(rename = "acts")]
     pub last_effect_id: u64,
@@ -63,57 +60,19 @@ pub struct Ledger {
     /// what may have happened.
     #[serde(rename = "flight")]
     pub in_flight: Option<InFlightEffect>,
-    /// Whether the agent allows client traffic to the database.
-    pub ready: bool,
-    /// When `ready` last became false.
-    #[serde(rename = "unready_ms")]
-    pub unready_since_ms: u64,
-    /// The database was told to drain, and no undrain has succeeded since.
-    pub drained: bool,
-    /// The binary that is, or may be, copied next to the install path, ready to be renamed into
-    /// place.
-    pub prepared: Option<Digest>,
-    /// The agent replaced the installed binary and has not started a process from it yet.
-    pub swapped: bool,
-    /// A binary that was installed for a restore from a database backup that is not complete yet.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(rename = "unrestored")]
-    pub awaiting_restore: Option<Digest>,
+    #[serde(flatten)]
+    pub rotation: Rotation,
+    #[serde(flatten)]
+    pub binaries: Binaries,
+    #[serde(flatten)]
+    pub data: DataVerification,
     /// The newest data-directory copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "copied")]
     pub data_copy: Option<DataCopyRecord>,
-    /// Writes that peers replicated while the database was down may be stored, waiting for a
-    /// replay.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub holds_writes: bool,
-    /// The database may have been restarted, and its data has not been compared since. The node
-    /// stays out of rotation while this is set.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_unverified: bool,
-    /// Why the last comparison failed. The node stays out of rotation while this is set.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub missing_data: Option<String>,
-    /// The last good binary, to which recovery returns. Normally the last one that was seen
-    /// healthy.
-    #[serde(rename = "good")]
-    pub last_good: Option<Binary>,
-    /// The binary most recently saved as a backup, which is independent of the installed file.
-    #[serde(default)]
-    #[serde(rename = "kept")]
-    pub backed_up: Option<Digest>,
-    /// A binary that was installed outside aegis-updates.
-    #[serde(default)]
-    #[serde(rename = "foreign")]
-    pub external_binary: Option<Digest>,
-    /// An externally installed binary that an operator accepted.
-    #[serde(default)]
-    pub accepted: Option<Digest>,
     /// The expected process and binaries. Any difference is an external change.
     #[serde(rename = "known")]
     pub expected: KnownDatabase,
-    /// The database state in the newest report.
-    pub reported: Option<Database>,
     /// The progress of a recovery outside a plan. It limits recovery to one attempt per isolation.
     #[serde(rename = "alone")]
     pub recovery: Option<IsolatedRecovery>,
@@ -141,36 +100,15 @@ pub struct Work {
     /// before the rename, so that a crash cannot hide a swap.
     #[serde(rename = "acted")]
     pub past_commit_point: bool,
-    /// The part (substep) of the phase that runs next.
-    pub part: Part,
-    /// Failed attempts at the current part.
-    #[serde(rename = "tries")]
-    pub failed_attempts: u32,
-    /// The latest failure, until the step has handled it.
-    pub failure: Option<Failure>,
-    /// The process that the restart must replace.
-    pub replaces: Option<Process>,
-    /// The binary that was using the data when the work first reached its commit point.
-    #[serde(default)]
-    #[serde(rename = "ran")]
-    pub previous_binary: Option<Digest>,
-    /// In a rollback, the binary to reinstall if the target does not start. See `fallback`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub working_binary: Option<Digest>,
-    /// Each peer's `last_seen` time for this node while the database was down. A later value shows
-    /// that the node has rejoined.
-    #[serde(rename = "marks")]
-    pub peer_baselines: Option<BTreeMap<String, Option<u64>>>,
-    /// How the node was found to have rejoined its peers. `None` until then.
-    pub rejoin: Option<Rejoin>,
-    /// How the data is protected during the restart. `None` until `DataEffect::Protect` has run.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub protection: Option<Protection>,
+    #[serde(flatten)]
+    pub progress: Progress,
+    #[serde(flatten)]
+    pub restart: Restart,
+    #[serde(flatten)]
+    pub peers: PeerEvidence,
     /// The clients' statements before the update, until the last judgement has been reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statement_baseline: Option<Baseline>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub last_attempt: Option<LastAttempt>,
 }
 
 /// The phase that a generation's work is in.
@@ -245,9 +183,9 @@ pub enum IsolatedRecovery {
     /// The installed binary was started at this time.
     Started { at_ms: u64 },
     /// The earlier binary `digest` is being restored, and `part` runs next.
-    Restoring { part: Part, digest: Digest },
+    Restoring { part: RestorePart, digest: Digest },
     /// The database recovered after the swap, so the running binary is being reinstalled.
-    Undoing { part: Part, digest: Digest },
+    Undoing { part: UndoPart, digest: Digest },
     /// The database recovered before it was stopped. A brief relapse does not start another
     /// restore, which would swap the binary back and forth.
     Healed,
@@ -263,27 +201,15 @@ impl Ledger {
             newest_generation: Generation::default(),
             work: None,
             last_permit_attempt: 0,
-            sequence: 0,
+            reports: Reported::default(),
             outbox: Vec::new(),
-            recorded_losses: Vec::new(),
             last_effect_id: 0,
             in_flight: None,
-            ready: true,
-            unready_since_ms: 0,
-            drained: false,
-            prepared: None,
-            swapped: false,
-            awaiting_restore: None,
+            rotation: Rotation::default(),
+            binaries: Binaries::default(),
+            data: DataVerification::default(),
             data_copy: None,
-            holds_writes: false,
-            is_unverified: false,
-            missing_data: None,
-            last_good: None,
-            backed_up: None,
-            external_binary: None,
-            accepted: None,
             expected: KnownDatabase::default(),
-            reported: None,
             recovery: None,
             runs: Runs::default(),
             rollback_at_exit: None,
@@ -296,14 +222,18 @@ impl Ledger {
     pub fn reset_for_new_member(self) -> Self {
         let work = self.work.and_then(Work::interrupted);
         // Sequence number 0 counts as applied, so these are sent only if the cluster lacks them.
-        let recorded = self.recorded_losses.into_iter().map(|loss| Observation {
-            node: self.node.clone(),
-            generation: Generation::default(),
-            sequence: 0,
-            database: Database::default(),
-            report: Report::Noticed(Notice::DataLost(loss)),
-            outlook: None,
-        });
+        let recorded = self
+            .reports
+            .recorded_losses
+            .into_iter()
+            .map(|loss| Observation {
+                node: self.node.clone(),
+                generation: Generation::default(),
+                sequence: 0,
+                database: Database::default(),
+                report: Report::Noticed(Notice::DataLost(loss)),
+                outlook: None,
+            });
         let mut outbox = Vec::from_iter(recorded.chain(self.outbox));
         outbox.retain(reports::is_loss);
         for loss in &mut outbox {
@@ -312,24 +242,20 @@ impl Ledger {
             loss.database = Database::default();
         }
         Self {
-            sequence: outbox.last().map_or(0, |newest| newest.sequence),
+            reports: Reported {
+                sequence: outbox.last().map_or(0, |newest| newest.sequence),
+                ..Reported::default()
+            },
             outbox,
-            swapped: self.swapped && work.is_some(),
+            binaries: Binaries {
+                swapped: self.binaries.swapped && work.is_some(),
+                ..self.binaries
+            },
             work,
             boot: self.boot,
-            ready: self.ready,
-            unready_since_ms: self.unready_since_ms,
-            drained: self.drained,
-            prepared: self.prepared,
-            awaiting_restore: self.awaiting_restore,
+            rotation: self.rotation,
+            data: self.data,
             data_copy: self.data_copy,
-            holds_writes: self.holds_writes,
-            is_unverified: self.is_unverified,
-            missing_data: self.missing_data,
-            last_good: self.last_good,
-            backed_up: self.backed_up,
-            external_binary: self.external_binary,
-            accepted: self.accepted,
             expected: self.expected,
             runs: self.runs,
             rollback_at_exit: self.rollback_at_exit,
@@ -340,7 +266,7 @@ impl Ledger {
     /// Returns the losses that no operator has acknowledged, whether or not the cluster has them.
     pub fn unacknowledged_losses(&self) -> impl Iterator<Item = &LostData> {
         let undelivered = self.outbox.iter().filter_map(reports::loss_in);
-        self.recorded_losses.iter().chain(undelivered)
+        self.reports.recorded_losses.iter().chain(undelivered)
     }
 
     pub(super) const fn is_restoring(&self) -> bool {
@@ -354,86 +280,23 @@ impl Ledger {
             _ => None,
         }
     }
-
-    /// Returns the binaries that may be started without a permit if they are installed. The one that
-    /// last ran comes first.
-    ///
-    /// Once a binary has run, another one is listed only if a plan, a recovery or an operator has
-    /// chosen it. The previous one may not read the data any more (R15).
-    pub fn startable_binaries(&self) -> Vec<Digest> {
-        let mut known = self.known_binaries();
-        if let Some(last) = self.expected.digest.filter(|_| !known.is_empty()) {
-            let work = self.work.as_ref();
-            let target = work.and_then(|it| it.intent.goal.target_binary());
-            let installed = self
-                .expected
-                .installed
-                .filter(|it| self.external_binary != Some(*it));
-            let chosen = [target.map(|it| it.digest), installed, self.accepted];
-            known.retain(|it| *it != last && chosen.contains(&Some(*it)));
-            known.insert(0, last);
-        }
-        known
-    }
-
-    /// Returns the binaries that have run here or that a plan has verified. It omits the rollback
-    /// target of an irreversible update, which could corrupt the migrated data.
-    fn known_binaries(&self) -> Vec<Digest> {
-        let last_good_digest = self
-            .last_good
-            .as_ref()
-            .map(|last_good_digest| last_good_digest.digest);
-        let goal = self.work.as_ref().map(|work| &work.intent.goal);
-        let target_digest = goal
-            .and_then(Goal::target_binary)
-            .map(|binary| binary.digest);
-        let rollback_digest = goal.and_then(|goal| match goal {
-            Goal::Update {
-                rollback_target,
-                irreversible: false,
-                ..
-            } => Some(rollback_target.digest),
-            _ => None,
-        });
-        let mut allowed = Vec::new();
-        for digest in [
-            last_good_digest,
-            target_digest,
-            rollback_digest,
-            self.work.as_ref().and_then(|work| work.working_binary),
-            self.accepted,
-        ]
-        .into_iter()
-        .flatten()
-        {
-            if !allowed.contains(&digest) {
-                allowed.push(digest);
-            }
-        }
-        allowed
-    }
-
-    /// Returns the binaries that must not be pruned from this host.
-    ///
-    /// This includes the staged target. A node can wait hours for its update, and a release that an
-    /// earlier plan staged would otherwise be pruned as the oldest file.
-    pub fn needed_binaries(&self) -> BTreeSet<Digest> {
-        let staged = self.work.as_ref().and_then(|work| match &work.intent.goal {
-            Goal::Stage { target, .. } => Some(target.digest),
-            _ => None,
-        });
-        let in_use = [
-            self.expected.digest,
-            self.expected.installed,
-            self.backed_up,
-            staged,
-        ];
-        let known = self.known_binaries().into_iter();
-        known.chain(in_use.into_iter().flatten()).collect()
-    }
 }
 
 impl Work {
+    pub fn new(intent: Intent, now_ms: u64) -> Self {
+        Self {
+            intent,
+            phase: Phase::Accepted,
+            since_ms: now_ms,
+            permit_attempt: None,
+            past_commit_point: false,
+            progress: Progress::at(Part::FIRST),
+            restart: Restart::default(),
+            peers: PeerEvidence::default(),
+            statement_baseline: None,
+        }
+    }
+
     /// Turns a restart that was not verified into a failure, which no generation of the new member
     /// reports. The host then starts the installed binary through the data checks, and does not take it
     /// for a good one.

@@ -2,21 +2,26 @@
 //! its volatile part.
 //!
 //! `Memory` holds the latest health probe, counters and retry times. It is lost when the daemon
-//! exits, and rebuilt from new inputs. This file also detects crash loops, and computes when the
-//! daemon must next probe or wake up.
-
-use std::collections::BTreeSet;
+//! exits, and rebuilt from new inputs. This file also computes when the daemon
+//! must next probe or wake up.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
-use aegis_updates_model::base::ids::{Generation, PlanId};
-use aegis_updates_model::plans::balancer_waits::BalancerWait;
+use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::plans::deadlines::Deadlines;
 use aegis_updates_model::plans::progress::Step;
 
-use super::input::{Acknowledgement, AppliedState, HealthProbe, Process};
-use super::ledger::{IsolatedRecovery, Ledger, Phase};
+use super::contact::Contact;
+use super::crash_loop::UnplannedRestart;
+use super::exits::ExitWatch;
+use super::health_streak::HealthStreak;
+use super::input::{AppliedState, HealthProbe};
+use super::ledger::{Ledger, Phase};
 use super::part::{DrainPart, RejoinPart};
+use super::reports::ReportTimers;
+use super::restore::RecoveryAttempt;
+use super::revert::Cleanup;
+use super::rotation::Balancers;
 use super::statements::Tracker;
 
 /// The default probe interval. It fits four probes into `PROBE_AGE_MAX`, so a disruptive step
@@ -25,10 +30,6 @@ const PROBE_INTERVAL: Millis = Millis(250);
 /// The shortest interval between probes of a database that is starting.
 const STARTUP_PROBE_INTERVAL: Millis = Millis(20);
 const PROBE_TIMEOUT: Millis = Millis(2_000);
-/// Two crashes within this time are a crash loop, which ends when the database stays up this long.
-const CRASH_LOOP_WINDOW: Millis = Millis(60_000);
-/// The number of restarts remembered. No rule needs to count more.
-const RESTART_HISTORY_LEN: usize = 3;
 
 /// The state that `advance` operates on: the durable ledger and the volatile memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,9 +41,8 @@ pub struct Host {
 /// State that is not persisted. Times are in boot-time milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// Whether `Input::Restarted` has been received. `started_ms` is when.
-    pub started: bool,
-    pub started_ms: u64,
+    /// When `Input::Restarted` arrived. Nothing runs before that.
+    pub started_ms: Option<u64>,
     /// The node's replicated state, as last received.
     pub applied: Option<AppliedState>,
     /// The latest health probe.
@@ -52,29 +52,13 @@ pub struct Memory {
     pub changed_ms: u64,
     /// A probe was requested and has not arrived yet.
     pub probe_requested: bool,
-    /// The latest process that a probe has found.
-    pub last_seen_process: Option<Process>,
-    /// The time and binary of recent restarts that this agent did not cause, oldest first.
-    pub restarts: Vec<(u64, Option<Digest>)>,
-    /// The process manager's restart count when it was first read after a planned start.
-    pub restart_count_baseline: Option<u64>,
-    /// When the new process was first found to have exited during verification.
-    pub first_exit_ms: Option<u64>,
-    /// The database restarted after verification, and has not been healthy since.
-    pub has_unreported_restart: bool,
+    /// The current run of good or bad probes.
+    pub health: HealthStreak,
     /// When the database was last seen catching up with its group after verification.
     pub catching_up_ms: u64,
-    /// Consecutive probes that showed the expected state.
-    pub good_probes: u32,
-    /// Consecutive probes that showed the expected binary with an unexpected version.
-    pub wrong_versions: u32,
-    /// The start of the current unbroken run of healthy or unhealthy probes.
-    pub healthy_since_ms: Option<u64>,
-    pub unhealthy_since_ms: Option<u64>,
-    /// When the database's state first differed from the last report.
-    pub differs_since_ms: Option<u64>,
-    /// The sequence number of the oldest pending report, and when it was last sent.
-    pub last_sent_report: Option<(u64, u64)>,
+    /// The latest restarts that neither this host nor an operator caused, oldest first.
+    pub restarts: Vec<UnplannedRestart>,
+    pub exits: ExitWatch,
     /// The prepared binary that this daemon process has verified.
     ///
     /// After a daemon restart, the file is verified again before a permit is requested. On a slow
@@ -84,76 +68,22 @@ pub struct Memory {
     pub cancelled: Option<u64>,
     /// The work does not continue before this time.
     pub retry_at_ms: u64,
-    /// The earliest time to retry saving a copy of the running binary.
-    pub backup_retry_at_ms: u64,
-    /// The generation after whose failure the database was already started once.
-    pub restarted_for: Option<Generation>,
-    /// The generation whose failed rollback this daemon has tried to undo.
-    pub fallback_for: Option<Generation>,
     /// The plan whose release has failed to start on this host.
     pub failed_start_in: Option<PlanId>,
-    /// The data checks have allowed the restore of an earlier binary outside a plan.
-    pub is_restore_protected: bool,
-    /// That binary did not start, so its next attempt is made without the firewall rules.
-    pub has_restore_failed_to_start: bool,
-    /// The host had no quorum when the current recovery began.
-    pub recovery_began_isolated: bool,
-    /// The state to which the recovery returns if the data checks of its restore cannot run.
-    pub recovery_before_restore: Option<IsolatedRecovery>,
-    /// The earliest time to try that restore again.
-    pub restore_retry_at_ms: u64,
-    /// When the cluster was last known to commit.
-    pub contact_ms: Option<u64>,
-    /// When that contact last resumed after a gap.
-    pub reconnected_ms: Option<u64>,
-    /// What the load balancers have acknowledged, as last received.
-    pub balancers: Option<Acknowledgement>,
-    pub skipped_waits: BTreeSet<BalancerWait>,
-    pub statements: Tracker,
+    pub(super) contact: Contact,
+    pub(super) balancers: Balancers,
+    pub(super) reports: ReportTimers,
+    pub(super) cleanup: Cleanup,
+    pub(super) recovery: RecoveryAttempt,
+    pub(super) statements: Tracker,
 }
 
 impl Memory {
-    /// Records an unplanned restart that `probe` revealed.
-    pub(crate) fn record_restart(&mut self, probe: &HealthProbe) {
-        self.restarts.push((probe.at_ms, probe.database.digest));
-        let surplus = self.restarts.len().saturating_sub(RESTART_HISTORY_LEN);
-        self.restarts.drain(..surplus);
-    }
-
-    /// Whether the probed binary has recently exited unexpectedly.
-    pub(crate) fn has_crashed(&self, probe: &HealthProbe) -> bool {
-        self.restarts.iter().any(|(at_ms, digest)| {
-            *digest == probe.database.digest
-                && probe.at_ms.saturating_sub(*at_ms) < CRASH_LOOP_WINDOW.0
-        })
-    }
-
-    /// Marks the probe as unhealthy if the database is in a crash loop.
-    ///
-    /// A crash-looping database is up most of the time, so plans would otherwise treat it as
-    /// healthy. Only crashes of the running binary count, so that a bad release cannot fail the
-    /// rollback that replaces it.
-    pub fn flag_crash_loop(&self, mut probe: HealthProbe) -> HealthProbe {
-        if probe.database.healthy && self.is_crash_looping(&probe) {
-            probe.database.healthy = false;
-            let reason = "restarted unexpectedly twice within a minute; unhealthy until it stays up for one minute";
-            probe.detail = Some(reason.to_owned());
-        }
-        probe
-    }
-
-    #[cfg_attr(feature = "testing", visibility::make(pub))]
-    pub(crate) fn is_crash_looping(&self, probe: &HealthProbe) -> bool {
-        let restart_times = self.restarts.iter();
-        let restart_times = restart_times.filter(|(_, digest)| *digest == probe.database.digest);
-        let restart_times: Vec<u64> = restart_times.map(|(at_ms, _)| *at_ms).collect();
-        match restart_times[..] {
-            [.., previous, last] => {
-                last.saturating_sub(previous) <= CRASH_LOOP_WINDOW.0
-                    && probe.at_ms.saturating_sub(last) < CRASH_LOOP_WINDOW.0
-            }
-            _ => false,
-        }
+    /// Forgets the health and the exit of the previous process, so that they can neither verify nor
+    /// fail the new one.
+    pub(super) const fn begin_verification(&mut self) {
+        self.health = HealthStreak::Unknown;
+        self.exits.first_exit_ms = None;
     }
 }
 
@@ -203,9 +133,10 @@ impl Host {
     fn rollback_probe_interval(&self) -> Option<Millis> {
         let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
         let deadlines = &work.intent.deadlines;
-        let is_urgent = work.is_rollback() && self.ledger.holds_writes && probe.database.healthy;
+        let is_urgent =
+            work.is_rollback() && self.ledger.data.holds_writes && probe.database.healthy;
         (is_urgent
-            && self.memory.good_probes < deadlines.health_successes
+            && self.memory.health.good_probes() < deadlines.health_successes
             && deadlines.health_interval == Deadlines::default().health_interval)
             .then_some(STARTUP_PROBE_INTERVAL)
     }
@@ -227,14 +158,14 @@ impl Host {
         let deadlines = &work.intent.deadlines;
         let (since_ms, wait) = match step {
             // Load balancers need time to notice that the node is no longer ready.
-            Step::Draining if DrainPart::from(work.part) == DrainPart::Drain => {
-                (self.ledger.unready_since_ms, deadlines.drain_grace)
+            Step::Draining if DrainPart::from(work.progress.part) == DrainPart::Drain => {
+                (self.ledger.rotation.unready_since_ms, deadlines.drain_grace)
             }
-            Step::Rejoining if RejoinPart::from(work.part) == RejoinPart::Settle => {
+            Step::Rejoining if RejoinPart::from(work.progress.part) == RejoinPart::Settle => {
                 (work.since_ms, deadlines.ready_settle)
             }
             Step::Soaking => {
-                let healthy_since_ms = self.memory.healthy_since_ms?;
+                let healthy_since_ms = self.memory.health.healthy_since_ms()?;
                 (healthy_since_ms.max(work.since_ms), deadlines.soak)
             }
             _ => return None,

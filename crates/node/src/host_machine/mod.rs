@@ -47,9 +47,10 @@
 //! | `ledger`, `memory` | Durable and volatile state |
 //! | `context`, `work` | One call of `advance`, and the dispatch to the current step |
 //! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
+//! | `rotation`, `binaries`, `contact` | Client traffic, the binaries on this host, contact with the cluster |
 //! | `part` | The substeps of each phase, as the ledger stores them |
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
-//! | `health_gate`, `exits` | Whether a restarted database is slow, unhealthy or crashing |
+//! | `health_streak`, `health_gate`, `exits`, `crash_loop` | Whether a restarted database is slow, unhealthy or crashing |
 //! | `runs` | The record of the database's processes, and the crash counts |
 //! | `requested_stop` | An operator's stop of the database during a plan |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
@@ -60,50 +61,40 @@
 
 use aegis_updates_model::base::now::Now;
 
-pub(crate) mod input;
-
 pub(crate) mod action;
-
+pub(crate) mod input;
 pub(crate) mod ledger;
-
 pub(crate) mod memory;
-
 pub(crate) mod part;
 
+mod binaries;
+mod contact;
 mod context;
-
-mod permits;
-
-mod probes;
-
-mod reports;
-
+mod crash_loop;
+mod data_checks;
 mod data_loss;
-mod work;
-
-mod staging;
-
+mod delivery;
 mod drain;
-
-mod swap;
-
-mod verify;
-
-mod revert;
-
 mod exit_rollback;
 mod exits;
 mod fallback;
 mod fence;
 mod health_gate;
+mod health_streak;
 mod isolation;
+mod permits;
+mod probes;
+mod reports;
 mod requested_stop;
 mod restore;
+mod revert;
+mod rotation;
 mod runs;
-
-mod data_checks;
-mod delivery;
+mod staging;
 mod statements;
+mod swap;
+mod verify;
+mod work;
 
 pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};
 pub use data_checks::{DataEffect, DataOutcome, Protection};

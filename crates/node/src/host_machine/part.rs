@@ -5,6 +5,31 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::input::Failure;
+
+/// How far the work has come within its current phase.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The part that runs next.
+    pub part: Part,
+    /// Failed attempts at that part.
+    #[serde(rename = "tries")]
+    pub failed_attempts: u32,
+    /// The latest failure of that part, until the step has handled it.
+    pub failure: Option<Failure>,
+}
+
+impl Progress {
+    /// Returns the progress before the first attempt at `part`.
+    pub(super) fn at(part: impl Into<Part>) -> Self {
+        Self {
+            part: part.into(),
+            failed_attempts: 0,
+            failure: None,
+        }
+    }
+}
+
 /// The stored form of a part. The phase, which is stored beside it, determines its enum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -23,11 +48,12 @@ impl Part {
 macro_rules! parts {
     ($(
         $(#[$doc:meta])*
-        $name:ident { $($part:ident = $number:literal),+; $last:ident = $end:literal }
+        $visibility:vis $name:ident { $($part:ident = $number:literal),+; $last:ident = $end:literal }
     )+) => {$(
         $(#[$doc])*
-        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        pub(super) enum $name {
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+        #[serde(from = "Part", into = "Part")]
+        $visibility enum $name {
             $($part = $number,)+
             $last = $end,
         }
@@ -51,39 +77,39 @@ macro_rules! parts {
 
 parts! {
     /// The parts of `Staging`.
-    StagingPart { Preflight = 0, Fetch = 1, Rehearse = 2; Done = 3 }
+    pub(super) StagingPart { Preflight = 0, Fetch = 1, Rehearse = 2; Done = 3 }
 
     /// The parts of `Accepted` and `BackingUp`. If no backup is needed, `BackUp` prepares the new
     /// binary instead.
-    FilesPart { BackUp = 0, Prepare = 1; Done = 2 }
+    pub(super) FilesPart { BackUp = 0, Prepare = 1; Done = 2 }
 
     /// The parts of `Draining`. Only an operator's drain has an `Export`.
-    DrainPart { Drain = 0, AwaitClients = 1, Export = 2; Done = 3 }
+    pub(super) DrainPart { Drain = 0, AwaitClients = 1, Export = 2; Done = 3 }
 
     /// The parts of `Flushing`.
-    FlushPart { Flush = 0; Done = 1 }
+    pub(super) FlushPart { Flush = 0; Done = 1 }
 
     /// The parts of `Swapping`.
-    SwapPart { VerifyFile = 0, Rename = 1; Done = 2 }
+    pub(super) SwapPart { VerifyFile = 0, Rename = 1; Done = 2 }
 
     /// The parts of `Restarting`.
-    RestartPart { Stop = 0, AskPeers = 1, Start = 2; Done = 3 }
+    pub(super) RestartPart { Stop = 0, AskPeers = 1, Start = 2; Done = 3 }
 
     /// The parts of `Rejoining`.
-    RejoinPart { AwaitPeers = 0, Undrain = 1; Settle = 2 }
+    pub(super) RejoinPart { AwaitPeers = 0, Undrain = 1; Settle = 2 }
 
     /// The parts of `Soaking`.
-    SoakPart { Check = 0; Done = 1 }
+    pub(super) SoakPart { Check = 0; Done = 1 }
 
     /// The parts of `Reverting`.
-    RevertPart { Prepare = 0, Swap = 1, ResumeSupervisor = 2, RemovePrepared = 3, Undrain = 4; Done = 5 }
+    pub(super) RevertPart { Prepare = 0, Swap = 1, ResumeSupervisor = 2, RemovePrepared = 3, Undrain = 4; Done = 5 }
 
     /// The parts of a restore outside a plan. The swap precedes the stop, so that a process manager
     /// that restarts the database immediately runs the restored binary.
-    RestorePart { Prepare = 0, Swap = 1, Stop = 2; Start = 3 }
+    pub RestorePart { Prepare = 0, Swap = 1, Stop = 2; Start = 3 }
 
     /// The parts of undoing an abandoned restore.
-    UndoPart { Prepare = 0, Swap = 1; Done = 2 }
+    pub UndoPart { Prepare = 0, Swap = 1; Done = 2 }
 }
 
 #[cfg(test)]

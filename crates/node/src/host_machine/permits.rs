@@ -10,16 +10,15 @@
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
-use aegis_updates_model::fleet::intent::{Goal, Intent, Permit, PermitKind};
+use aegis_updates_model::fleet::intent::{Goal, Permit, PermitKind};
 use aegis_updates_model::fleet::observation::{Notice, Report};
 
 use super::action::{Action, Effect};
 use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::AppliedState;
-use super::ledger::{EffectOwner, IsolatedRecovery, PermitAttempt, Phase, Work};
-use super::part::Part;
-use super::{probes, reports, revert};
+use super::ledger::{EffectOwner, IsolatedRecovery, PermitAttempt, Work};
+use super::{reports, revert};
 
 /// The delay before a rejected permit is requested again. The safety checks change over about a
 /// second, so faster retries would not help.
@@ -41,16 +40,20 @@ pub(super) enum PermitStatus {
 
 /// Handles an update of the replicated state.
 pub(super) fn handle_applied_state(context: &mut StepContext, applied: AppliedState) {
-    if applied.sequence > context.ledger.sequence {
+    if applied.sequence > context.ledger.reports.sequence {
         discard_stale_work(context, &applied);
     }
     // If the ledger is behind the log, continue from the log's sequence number. The log would
     // reject lower ones.
-    context.ledger.sequence = context.ledger.sequence.max(applied.sequence);
+    context.ledger.reports.sequence = context.ledger.reports.sequence.max(applied.sequence);
     let missed_losses = reports::missed_losses(context, &applied);
     reports::prune_outbox(context, &applied);
-    context.ledger.recorded_losses.clone_from(&applied.losses);
-    context.ledger.accepted = applied.accepted;
+    context
+        .ledger
+        .reports
+        .recorded_losses
+        .clone_from(&applied.losses);
+    context.ledger.binaries.accepted = applied.accepted;
     update_deadlines(context, &applied);
     context.memory.applied = Some(applied);
     for loss in missed_losses {
@@ -140,7 +143,7 @@ pub(super) fn cancel_if_superseded(context: &mut StepContext) {
     let superseded =
         newer_applied_state(context).is_some_and(|applied| may_supersede(context, &applied));
     let is_drain_wait = matches!(in_flight.effect, Effect::WaitDrained { .. });
-    if superseded || (is_drain_wait && probes::is_isolated(context)) {
+    if superseded || (is_drain_wait && context.is_isolated()) {
         context.memory.cancelled = Some(id);
         context.actions.push(Action::Cancel { id });
     }
@@ -293,26 +296,5 @@ impl Work {
             PermitKind::Start => deadlines.stop.0,
         };
         PERMIT_WAIT.0.saturating_add(others_ms)
-    }
-
-    pub const fn new(intent: Intent, now_ms: u64) -> Self {
-        Self {
-            intent,
-            phase: Phase::Accepted,
-            since_ms: now_ms,
-            permit_attempt: None,
-            past_commit_point: false,
-            part: Part::FIRST,
-            failed_attempts: 0,
-            failure: None,
-            replaces: None,
-            previous_binary: None,
-            working_binary: None,
-            peer_baselines: None,
-            rejoin: None,
-            protection: None,
-            statement_baseline: None,
-            last_attempt: None,
-        }
     }
 }

@@ -3,13 +3,9 @@
 //!
 //! This module also detects external changes to the process or the binary. It only reports them;
 //! `isolation` decides whether to react.
-//!
-//! The last good binary is the one to which recovery returns.
 
-use aegis_updates_model::base::digest::Digest;
-use aegis_updates_model::base::limits::{ISOLATED_AFTER, PROBE_AGE_MAX};
-use aegis_updates_model::fleet::intent::Goal;
-use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
+use aegis_updates_model::base::limits::PROBE_AGE_MAX;
+use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::spec::Binary;
 
@@ -17,9 +13,9 @@ use super::action::Effect;
 use super::context::StepContext;
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, HealthProbe, Process};
-use super::ledger::{Phase, Work};
+use super::ledger::Work;
 use super::runs::{Cause, Starter};
-use super::{data_checks, drain, exits, reports, requested_stop};
+use super::{binaries, data_checks, drain, exits, reports, requested_stop};
 
 /// Handles a probe result.
 pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
@@ -40,8 +36,11 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
         external_change = detect_external_change(context, &probe);
     }
     let probe = context.memory.flag_crash_loop(probe);
-    update_health_counters(context, &probe);
-    record_good_binary(context, &probe);
+    context.memory.health = context
+        .memory
+        .health
+        .after(&probe, required_binary(context));
+    binaries::record_good_binary(context, &probe);
     context.memory.probe = Some(probe);
     // A report includes the stored probe, and this one must show the state after the change.
     if let Some(detail) = external_change {
@@ -51,46 +50,12 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
     exits::report_recovery(context);
 }
 
-/// Updates the health counters. From `Verifying` on, a probe counts as good only if it shows
-/// the target.
-fn update_health_counters(context: &mut StepContext, probe: &HealthProbe) {
-    let expected_binary = context.work().and_then(|work| match work.phase {
-        Phase::At(step) if step >= Step::Verifying => work.intent.goal.target_binary().cloned(),
-        _ => None,
-    });
-    let is_good = expected_binary
-        .as_ref()
-        .map_or(probe.database.healthy, |target| probe.serves(target));
-    if probe.is_access_refused {
-        return reset_health_counters(context);
-    }
-    let memory = &mut *context.memory;
-    if is_good {
-        memory.good_probes = memory.good_probes.saturating_add(1);
-        memory.healthy_since_ms.get_or_insert(probe.at_ms);
-        memory.unhealthy_since_ms = None;
-    } else {
-        memory.good_probes = 0;
-        memory.healthy_since_ms = None;
-        memory.unhealthy_since_ms.get_or_insert(probe.at_ms);
-    }
-    // The right binary is running and healthy, so the mismatch must be its version.
-    let is_wrong_version = expected_binary.is_some_and(|target| {
-        !is_good && probe.database.healthy && probe.database.digest == Some(target.digest)
-    });
-    memory.wrong_versions = if is_wrong_version {
-        memory.wrong_versions.saturating_add(1)
-    } else {
-        0
-    };
-}
-
-/// Resets the health counters, so that probes of the old process cannot verify the new one.
-pub(super) const fn reset_health_counters(context: &mut StepContext) {
-    context.memory.good_probes = 0;
-    context.memory.wrong_versions = 0;
-    context.memory.healthy_since_ms = None;
-    context.memory.unhealthy_since_ms = None;
+/// Returns the binary that must be running for a probe to count as good: the work's target, from
+/// `Verifying` on.
+fn required_binary<'a>(context: &'a StepContext) -> Option<&'a Binary> {
+    let is_restarted = context.ledger.step() >= Some(Step::Verifying);
+    let work = context.work().filter(|_| is_restarted)?;
+    work.intent.goal.target_binary()
 }
 
 /// Describes, once, a change of the process, running binary or installed binary that this agent
@@ -134,7 +99,7 @@ fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Opt
     if let (Some(installed_now), Some(installed_before)) = (observed.installed, baseline.installed)
         && installed_now != installed_before
     {
-        context.ledger.external_binary = Some(installed_now);
+        context.ledger.binaries.external = Some(installed_now);
         let (installed_now, installed_before) = (installed_now.short(), installed_before.short());
         changes.push(format!(
             "the installed binary changed from {installed_before} to {installed_now}"
@@ -146,71 +111,6 @@ fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Opt
     baseline.digest = observed.digest.or(baseline.digest);
     baseline.installed = observed.installed.or(baseline.installed);
     (!changes.is_empty()).then(|| changes.join("; "))
-}
-
-/// Records a healthy binary as the last good one. A binary that is still being verified or has
-/// failed is excluded, because recovery could otherwise restore a bad release.
-fn record_good_binary(context: &mut StepContext, probe: &HealthProbe) {
-    let is_unverified = context.work().is_some_and(|work| match &work.phase {
-        Phase::At(step) => *step != Step::Staging,
-        Phase::Answered { answer, .. } => {
-            // Only the binary that failed is excluded, not one that an operator installed
-            // instead.
-            let target_digest = work.intent.goal.target_binary().map(|binary| binary.digest);
-            matches!(answer, IntentResult::Failed { .. })
-                && work.past_commit_point
-                && target_digest == probe.database.digest
-        }
-        Phase::Accepted | Phase::Reverting(_) => false,
-    });
-    // The old process ignored the stop during an irreversible update. The next start runs the
-    // new binary, so the old one must not become a recovery target again.
-    let is_replaced = context.work().is_some_and(|work| match &work.intent.goal {
-        Goal::Update {
-            target,
-            irreversible: true,
-            ..
-        } => {
-            let observed = &probe.database;
-            observed.installed == Some(target.digest) && observed.digest != observed.installed
-        }
-        _ => false,
-    });
-    let previous_good = context.ledger.last_good.as_ref();
-    if let Some(binary) = probe.healthy_binary()
-        && !is_unverified
-        && !data_checks::is_comparison_due(context)
-        && !is_replaced
-        && previous_good != Some(&binary)
-    {
-        // If this binary was waiting for a database restore, being healthy ends that wait.
-        context
-            .ledger
-            .awaiting_restore
-            .take_if(|digest| *digest == binary.digest);
-        context.ledger.last_good = Some(binary);
-    }
-}
-
-/// Makes an irreversible release the last good binary as soon as it is installed, even if it is
-/// unhealthy.
-///
-/// Recovery and later rollbacks on this host return to the last good binary, and the previous
-/// one could corrupt the migrated data.
-pub(super) fn record_irreversible_install(context: &mut StepContext, installed: Digest) {
-    if let Some(Goal::Update {
-        target,
-        rollback_target,
-        irreversible: true,
-        ..
-    }) = context.work().map(|work| &work.intent.goal)
-    {
-        let candidates = [target.clone(), rollback_target.clone()];
-        let binary = candidates
-            .into_iter()
-            .find(|binary| binary.digest == installed);
-        context.ledger.last_good = binary.or(context.ledger.last_good.take());
-    }
 }
 
 /// Updates the ledger and the stored probe with what a successful effect guarantees.
@@ -241,26 +141,26 @@ pub(super) fn record_effect_result(
     };
     match (completed_effect, output) {
         (Effect::Prepare { digest, .. }, _) => {
-            context.ledger.prepared = Some(*digest);
+            context.ledger.binaries.prepared = Some(*digest);
             context.memory.verified_binary = Some(*digest);
         }
-        (Effect::BackUp { digest, .. }, _) => context.ledger.backed_up = Some(*digest),
+        (Effect::BackUp { digest, .. }, _) => context.ledger.binaries.backed_up = Some(*digest),
         (Effect::RemovePrepared, _) => {
-            context.ledger.prepared = None;
+            context.ledger.binaries.prepared = None;
             context.memory.verified_binary = None;
         }
         (Effect::Undrain, _) => {
-            context.ledger.drained = false;
+            context.ledger.rotation.drained = false;
             if let Some(probe) = &mut context.memory.probe {
                 probe.database.drained = false;
             }
         }
         (Effect::Swap { digest, .. }, _) => {
-            record_irreversible_install(context, *digest);
-            context.ledger.prepared = None;
+            binaries::record_irreversible_install(context, *digest);
+            context.ledger.binaries.prepared = None;
             context.memory.verified_binary = None;
             context.ledger.expected.installed = Some(*digest);
-            context.ledger.external_binary = None;
+            context.ledger.binaries.external = None;
             if let Some(probe) = &mut context.memory.probe {
                 probe.database.installed = Some(*digest);
             }
@@ -273,7 +173,7 @@ pub(super) fn record_effect_result(
         }
         (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
             forget_process(context);
-            context.memory.restart_count_baseline = None;
+            context.memory.exits.restart_count_baseline = None;
             let starter = match context.ledger.step() {
                 // A rollback's last attempt (see `fence`) can start in `Verifying`.
                 Some(Step::Restarting | Step::Verifying) => Starter::Plan,
@@ -281,10 +181,10 @@ pub(super) fn record_effect_result(
             };
             let runs = &mut context.ledger.runs;
             runs.record_start(*process, *digest, starter, context.now.ms);
-            context.ledger.swapped = false;
-            context.ledger.awaiting_restore = None;
+            context.ledger.binaries.swapped = false;
+            context.ledger.binaries.awaiting_restore = None;
             // The last comparison was of another process.
-            context.ledger.is_unverified |= context.ledger.missing_data.take().is_some();
+            context.ledger.data.is_unverified |= context.ledger.data.missing_data.take().is_some();
             context.ledger.expected.process = Some(*process);
             context.ledger.expected.digest = Some(*digest);
             if let Some(probe) = &mut context.memory.probe {
@@ -324,20 +224,7 @@ pub(super) fn recent_probe(context: &mut StepContext) -> Option<HealthProbe> {
 
 /// Whether the node is in rotation, and only the daemon's own settings keep it from being probed.
 pub(super) const fn serves_unobserved(context: &StepContext, probe: &HealthProbe) -> bool {
-    probe.is_access_refused && context.ledger.ready
-}
-
-/// Whether this host has seen the cluster commit a Raft entry since this daemon started.
-pub(super) fn has_contact_since_start(context: &StepContext) -> bool {
-    context.memory.contact_ms > Some(context.memory.started_ms)
-}
-
-/// Whether the host has seen no commit for `ISOLATED_AFTER`.
-pub(super) fn is_isolated(context: &StepContext) -> bool {
-    context
-        .memory
-        .contact_ms
-        .is_some_and(|at_ms| context.elapsed(at_ms) >= ISOLATED_AFTER.0)
+    probe.is_access_refused && context.ledger.rotation.ready
 }
 
 impl HealthProbe {

@@ -16,6 +16,7 @@ use aegis_updates_model::fleet::observation::{
 use aegis_updates_model::plans::data_policy::MODEL_NAME_MAX;
 use aegis_updates_model::plans::outlook::Outlook;
 use aegis_updates_model::plans::progress::Step;
+use serde::{Deserialize, Serialize};
 
 use super::action::Action;
 use super::context::StepContext;
@@ -30,6 +31,34 @@ const DEBOUNCE: Millis = Millis(1_000);
 /// reaches it. The oldest step report or notice is then dropped, but never a loss of data.
 const OUTBOX_MAX: usize = 64;
 
+/// The ledger's record of what the host has reported.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reported {
+    /// The sequence number of the newest report.
+    pub sequence: u64,
+    /// The database state in the newest report.
+    #[serde(rename = "reported")]
+    pub database: Option<Database>,
+    /// The losses that the cluster has recorded, and no operator has acknowledged. `cluster recover`
+    /// can discard them, so a host that rejoins reports those that the cluster lacks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recorded_losses: Vec<LostData>,
+}
+
+/// The timers that delay a report.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct ReportTimers {
+    /// When the database's state first differed from the last report.
+    differs_since_ms: Option<u64>,
+    last_sent: Option<Sent>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Sent {
+    sequence: u64,
+    at_ms: u64,
+}
+
 /// Returns the database state from the latest probe, marked as drained if the agent holds the
 /// node out of rotation.
 pub(super) fn database(context: &StepContext) -> Database {
@@ -39,7 +68,7 @@ pub(super) fn database(context: &StepContext) -> Database {
         .as_ref()
         .map(|probe| probe.database.clone());
     let mut database = probed.unwrap_or_default();
-    database.drained |= context.ledger.drained || !context.ledger.ready;
+    database.drained |= context.ledger.rotation.is_out();
     database
 }
 
@@ -49,17 +78,17 @@ pub(super) fn report(context: &mut StepContext, report: Report) {
         (Report::Noticed(_), _) | (_, None) => newest_known_generation(context),
         (_, Some(work)) => work.intent.generation,
     };
-    context.ledger.sequence = context.ledger.sequence.saturating_add(1);
+    context.ledger.reports.sequence = context.ledger.reports.sequence.saturating_add(1);
     let observation = Observation {
         node: context.ledger.node.clone(),
         generation,
-        sequence: context.ledger.sequence,
+        sequence: context.ledger.reports.sequence,
         database: database(context),
         report,
         outlook: None,
     };
-    context.ledger.reported = Some(observation.database.clone());
-    context.memory.differs_since_ms = None;
+    context.ledger.reports.database = Some(observation.database.clone());
+    context.memory.reports.differs_since_ms = None;
     context.ledger.outbox.push(observation);
     if context.ledger.outbox.len() > OUTBOX_MAX {
         let is_droppable = |pending: &Observation| match &pending.report {
@@ -118,7 +147,7 @@ pub(super) fn report_answer(context: &mut StepContext, answer: IntentResult) {
         database,
     };
     work.since_ms = context.now.ms;
-    work.failure = None;
+    work.progress.failure = None;
     let is_committed = work.past_commit_point;
     report(
         context,
@@ -155,17 +184,18 @@ pub(super) fn report_changes(context: &mut StepContext) {
     // very first report is sent immediately.
     let last_reported = match &previous_answer {
         Some((_, database, _)) => Some(database),
-        None => context.ledger.reported.as_ref(),
+        None => context.ledger.reports.database.as_ref(),
     };
     // A notice that was sent after the answer has replaced the answer's state in the log.
-    let newest = context.ledger.reported.as_ref();
+    let newest = context.ledger.reports.database.as_ref();
     if last_reported == Some(&current) && newest.is_none_or(|it| *it == current) {
-        context.memory.differs_since_ms = None;
+        context.memory.reports.differs_since_ms = None;
         return;
     }
     let is_first_report = last_reported.is_none();
     let since = *context
         .memory
+        .reports
         .differs_since_ms
         .get_or_insert(context.now.ms);
     if !is_first_report && context.elapsed(since) < DEBOUNCE.0 {
@@ -228,15 +258,13 @@ pub(super) fn send_reports(context: &mut StepContext) {
         return;
     };
     let sequence = oldest.sequence;
-    let recently_sent = context
-        .memory
-        .last_sent_report
-        .is_some_and(|(sent_sequence, at_ms)| {
-            sent_sequence == sequence && context.elapsed(at_ms) < RESEND_INTERVAL.0
-        });
+    let recently_sent = context.memory.reports.last_sent.is_some_and(|sent| {
+        sent.sequence == sequence && context.elapsed(sent.at_ms) < RESEND_INTERVAL.0
+    });
     if !recently_sent {
         context.actions.push(Action::Propose(oldest.clone()));
-        context.memory.last_sent_report = Some((sequence, context.now.ms));
+        let at_ms = context.now.ms;
+        context.memory.reports.last_sent = Some(Sent { sequence, at_ms });
     }
 }
 
@@ -255,7 +283,7 @@ pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
         let is_obsolete = pending.generation < applied.generation;
         // The log never saw the database's state in this answer, so a notice must repeat it.
         if is_unapplied && is_obsolete && matches!(pending.report, Report::Finished { .. }) {
-            context.ledger.reported = None;
+            context.ledger.reports.database = None;
         }
         is_unapplied && !is_obsolete
     });
@@ -283,7 +311,7 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
             pending.sequence != sequence || (is_essential && is_awaited) || is_loss(pending);
         // As in `prune_outbox`, a notice must repeat the state in a dropped answer.
         if !is_kept && matches!(pending.report, Report::Finished { .. }) {
-            context.ledger.reported = None;
+            context.ledger.reports.database = None;
         }
         is_kept
     });

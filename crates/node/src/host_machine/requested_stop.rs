@@ -54,7 +54,7 @@ pub(super) fn track(context: &mut StepContext) {
     } else if context.elapsed(*stop.started_ms.get_or_insert(probe.at_ms)) > deadlines.verify.0 {
         return;
     }
-    let unhealthy_since_ms = context.memory.unhealthy_since_ms;
+    let unhealthy_since_ms = context.memory.health.unhealthy_since_ms();
     let is_lasting =
         unhealthy_since_ms.is_some_and(|since| context.elapsed(since) > deadlines.health_grace.0);
     if is_lasting && !stop.is_reported && context.memory.applied.is_some() {
@@ -90,6 +90,6 @@ fn plan_deadlines<'a>(context: &'a StepContext) -> Option<&'a Deadlines> {
 /// Keeps the outage from counting against the current step.
 fn restart_step_timeout(context: &mut StepContext) {
     let now_ms = context.now.ms;
-    context.memory.first_exit_ms = None;
+    context.memory.exits.first_exit_ms = None;
     context.update_work(|work| work.since_ms = now_ms);
 }

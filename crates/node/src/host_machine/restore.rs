@@ -8,6 +8,7 @@
 //! and the swap is undone. Progress is stored in the ledger, the host's durable state.
 
 use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::base::ids::Generation;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::fleet::observation::{Notice, Report};
 
@@ -20,6 +21,36 @@ use super::{
     data_checks, data_loss, exit_rollback, fallback, isolation, probes, reports, revert, swap,
 };
 
+/// The volatile state of a recovery. `IsolatedRecovery` is its durable progress.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct RecoveryAttempt {
+    pub stage: RestoreStage,
+    /// The host had no quorum when the recovery began.
+    pub began_isolated: bool,
+    /// The earliest time to try a restore again.
+    pub retry_at_ms: u64,
+    /// The generation whose failed rollback this daemon has tried to undo. See `fallback`.
+    pub fallback_for: Option<Generation>,
+}
+
+/// What this daemon has learned during the current restore.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RestoreStage {
+    /// Ends when the data checks allow the restore. If they cannot run, the recovery returns to
+    /// `previous`.
+    Unchecked { previous: Option<IsolatedRecovery> },
+    /// The data checks have allowed the restore.
+    Allowed,
+    /// The restored binary did not start, so its next start is made without the firewall rules.
+    FailedToStart,
+}
+
+impl Default for RestoreStage {
+    fn default() -> Self {
+        Self::Unchecked { previous: None }
+    }
+}
+
 /// Starts a restore, unless there is no target, it is already installed, or it would discard
 /// client writes.
 pub(super) fn begin_restore(
@@ -29,13 +60,13 @@ pub(super) fn begin_restore(
 ) -> Flow {
     let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
     let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
-    context.memory.recovery_began_isolated = probes::is_isolated(context);
-    context.memory.is_restore_protected = false;
-    context.memory.has_restore_failed_to_start = false;
-    context.memory.recovery_before_restore = context.ledger.recovery;
+    context.memory.recovery.began_isolated = context.is_isolated();
+    context.memory.recovery.stage = RestoreStage::Unchecked {
+        previous: context.ledger.recovery,
+    };
     context.ledger.recovery = Some(match candidate {
         Some(digest) => IsolatedRecovery::Restoring {
-            part: Part::FIRST,
+            part: RestorePart::Prepare,
             digest,
         },
         None => IsolatedRecovery::Restored,
@@ -58,7 +89,7 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
             // restore.
             let running = probe.database.digest.filter(|_| part == RestorePart::Stop);
             let undoing = running.map(|digest| IsolatedRecovery::Undoing {
-                part: Part::FIRST,
+                part: UndoPart::Prepare,
                 digest,
             });
             context.ledger.recovery =
@@ -67,7 +98,7 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
         }
     }
     let effect = match part {
-        RestorePart::Prepare if !context.memory.is_restore_protected => {
+        RestorePart::Prepare if context.memory.recovery.stage != RestoreStage::Allowed => {
             let deadlines = revert::deadlines(context);
             let task = DataTask {
                 start_timeout: deadlines.verify,
@@ -95,7 +126,8 @@ pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Di
         .as_ref()
         .and_then(|probe| probe.database.installed);
     if part == UndoPart::Done || installed == Some(digest) {
-        (context.ledger.recovery, context.ledger.swapped) = (Some(IsolatedRecovery::Healed), false);
+        (context.ledger.recovery, context.ledger.binaries.swapped) =
+            (Some(IsolatedRecovery::Healed), false);
         return Flow::Continue;
     }
     let effect = if part == UndoPart::Prepare {
@@ -108,7 +140,7 @@ pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Di
 
 /// Returns the effect that copies `digest` next to the install path, and records the file.
 fn prepare_effect(context: &mut StepContext, digest: Digest, from: BinarySource) -> Effect {
-    context.ledger.prepared = Some(digest);
+    context.ledger.binaries.prepared = Some(digest);
     let timeout = revert::deadlines(context).backup;
     Effect::Prepare {
         digest,
@@ -119,7 +151,7 @@ fn prepare_effect(context: &mut StepContext, digest: Digest, from: BinarySource)
 
 /// Returns the effect that renames the prepared file into place, and records the swap.
 fn swap_effect(context: &mut StepContext, digest: Digest) -> Effect {
-    context.ledger.swapped = true;
+    context.ledger.binaries.swapped = true;
     Effect::Swap {
         digest,
         // No permit covers a recovery, so there is no lease to expire.
@@ -135,7 +167,7 @@ pub(super) fn handle_recovery_result(
     result: &Result<EffectOutput, Failure>,
 ) {
     if let Some(IsolatedRecovery::Undoing { part, digest }) = context.ledger.recovery {
-        let part = part.following();
+        let part = Part::from(part).following().into();
         // Give up on a failure. Either the process has exited, or `status` shows that the
         // installed and running binaries differ.
         context.ledger.recovery = result
@@ -157,18 +189,20 @@ pub(super) fn handle_recovery_result(
     };
     let memory = &mut *context.memory;
     let outcome = match (restoring, result) {
-        (_, Ok(_)) if is_protection => return memory.is_restore_protected = true,
+        (_, Ok(_)) if is_protection => return memory.recovery.stage = RestoreStage::Allowed,
         // The cause may go away. Until the retry, the leader's work is not held up.
         (_, Err(failure))
             if is_protection
                 && matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull) =>
         {
-            memory.restore_retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
-            context.ledger.recovery = memory.recovery_before_restore;
+            memory.recovery.retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
+            if let RestoreStage::Unchecked { previous } = memory.recovery.stage {
+                context.ledger.recovery = previous;
+            }
             return;
         }
         (Some(_), Err(_))
-            if context.ledger.holds_writes
+            if context.ledger.data.holds_writes
                 && matches!(
                     effect,
                     Effect::Start {
@@ -177,10 +211,10 @@ pub(super) fn handle_recovery_result(
                     }
                 ) =>
         {
-            return memory.has_restore_failed_to_start = true;
+            return memory.recovery.stage = RestoreStage::FailedToStart;
         }
-        (Some((part, digest)), Ok(_)) if RestorePart::from(part) != RestorePart::Start => {
-            let part = part.following();
+        (Some((part, digest)), Ok(_)) if part != RestorePart::Start => {
+            let part = Part::from(part).following().into();
             context.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
             return;
         }
@@ -217,7 +251,7 @@ pub(super) fn handle_recovery_result(
                 Notice::ActedIsolated {
                     detail: format!("the failed release exited, so this host {outcome}"),
                 }
-            } else if probes::is_isolated(context) || context.memory.recovery_began_isolated {
+            } else if context.is_isolated() || context.memory.recovery.began_isolated {
                 Notice::ActedIsolated {
                     detail: format!("while it had no quorum, this host {outcome}"),
                 }

@@ -7,6 +7,7 @@
 //! good binary, and starts a database that a failed plan left down.
 
 use aegis_updates_model::base::duration::Millis;
+use aegis_updates_model::base::ids::Generation;
 use aegis_updates_model::base::limits::RECONNECT_GRACE;
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::IntentResult;
@@ -17,7 +18,7 @@ use super::context::{Flow, StepContext};
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, Phase, Work};
-use super::part::RevertPart;
+use super::part::{Progress, RevertPart};
 use super::work::answer_if_satisfied;
 use super::{data_checks, data_loss, isolation, permits, reports, swap};
 
@@ -30,6 +31,15 @@ const TRIES_MAX: u32 = 3;
 /// How long a failed node stays out of rotation while its plan is active.
 /// The leader may be about to roll it back, and it must not serve clients in between.
 const ROLLBACK_GRACE: Millis = RECONNECT_GRACE;
+
+/// Limits how often `clean_up` repeats its actions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(super) struct Cleanup {
+    /// The earliest time to retry saving a copy of the running binary.
+    backup_retry_at_ms: u64,
+    /// The generation after whose failure the database was already started once.
+    restarted_for: Option<Generation>,
+}
 
 /// Starts a revert that ends by reporting `answer`.
 pub(super) fn revert_and_answer(context: &mut StepContext, answer: IntentResult) -> Flow {
@@ -44,9 +54,7 @@ pub(super) fn begin_revert(context: &mut StepContext, answer: Option<IntentResul
     context.update_work(|work| {
         work.phase = Phase::Reverting(answer);
         work.since_ms = now_ms;
-        work.part = RevertPart::Prepare.into();
-        work.failed_attempts = 0;
-        work.failure = None;
+        work.progress = Progress::at(RevertPart::Prepare);
     });
 }
 
@@ -57,15 +65,15 @@ pub(super) fn drive_revert(
     answer: Option<&IntentResult>,
     probe: &HealthProbe,
 ) -> Flow {
-    if work.failure.is_some() {
+    if work.progress.failure.is_some() {
         return handle_revert_failure(context, work);
     }
-    match RevertPart::from(work.part) {
+    match RevertPart::from(work.progress.part) {
         part @ (RevertPart::Prepare | RevertPart::Swap) => {
             reinstall_running_binary(context, part, probe)
         }
         RevertPart::ResumeSupervisor => resume_supervisor(context),
-        RevertPart::RemovePrepared => match context.ledger.prepared {
+        RevertPart::RemovePrepared => match context.ledger.binaries.prepared {
             Some(_) => context.run_for_work(Effect::RemovePrepared),
             None => context.next_part(),
         },
@@ -76,7 +84,7 @@ pub(super) fn drive_revert(
                 context.run_for_work(Effect::Data(effect))
             }
             Some(DataEffect::Compare) => context.next_part(),
-            _ if context.ledger.drained => context.run_for_work(Effect::Undrain),
+            _ if context.ledger.rotation.drained => context.run_for_work(Effect::Undrain),
             _ => context.next_part(),
         },
         RevertPart::Done => finish_revert(context, work, answer),
@@ -88,7 +96,7 @@ pub(super) fn drive_revert(
 fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
     let is_staging = matches!(work.intent.goal, Goal::Stage { .. });
     probe.database.healthy
-        && context.ledger.missing_data.is_none()
+        && context.ledger.data.missing_data.is_none()
         && !(is_staging && data_checks::is_comparison_due(context))
 }
 
@@ -99,19 +107,20 @@ fn reinstall_running_binary(
     part: RevertPart,
     probe: &HealthProbe,
 ) -> Flow {
-    let Some(running) = probe.database.digest.filter(|_| context.ledger.swapped) else {
-        context.update_work(|work| work.part = RevertPart::ResumeSupervisor.into());
+    let has_swapped = context.ledger.binaries.swapped;
+    let Some(running) = probe.database.digest.filter(|_| has_swapped) else {
+        context.update_work(|work| work.progress.part = RevertPart::ResumeSupervisor.into());
         return Flow::Continue;
     };
     let Some(probe) = context.fresh_probe() else {
         return Flow::Wait;
     };
     if probe.database.installed == Some(running) {
-        context.update_work(|work| work.part = RevertPart::ResumeSupervisor.into());
+        context.update_work(|work| work.progress.part = RevertPart::ResumeSupervisor.into());
         return Flow::Continue;
     }
     if part == RevertPart::Prepare {
-        context.ledger.prepared = Some(running);
+        context.ledger.binaries.prepared = Some(running);
         let deadlines = deadlines(context);
         return context.run_for_work(Effect::Prepare {
             digest: running,
@@ -132,7 +141,7 @@ fn reinstall_running_binary(
 /// An earlier stop may have had no effect on the process. It would remain the supervisor's
 /// desired state, and the database would stay down after its next exit.
 fn resume_supervisor(context: &mut StepContext) -> Flow {
-    if !context.ledger.swapped {
+    if !context.ledger.binaries.swapped {
         return context.next_part();
     }
     let Some(probe) = context.fresh_probe() else {
@@ -147,16 +156,14 @@ fn resume_supervisor(context: &mut StepContext) -> Flow {
 
 /// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
 fn handle_revert_failure(context: &mut StepContext, work: &Work) -> Flow {
-    if work.failed_attempts >= TRIES_MAX {
-        let resume_part = match RevertPart::from(work.part) {
+    if work.progress.failed_attempts >= TRIES_MAX {
+        let resume_part = match RevertPart::from(work.progress.part) {
             // Without a prepared file, there is nothing to swap.
             RevertPart::Prepare => RevertPart::ResumeSupervisor.into(),
-            _ => work.part.following(),
+            _ => work.progress.part.following(),
         };
         context.update_work(|work| {
-            work.part = resume_part;
-            work.failed_attempts = 0;
-            work.failure = None;
+            work.progress = Progress::at(resume_part);
         });
         return Flow::Continue;
     }
@@ -202,14 +209,14 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     if let Some(flow) = start_abandoned_database(context, probe) {
         return flow;
     }
-    if context.ledger.prepared.is_some() {
+    if context.ledger.binaries.prepared.is_some() {
         return context.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
     }
     // In an unfinished hard fork, this node may be the only one on its release, so it must not
     // serve.
     let must_stay_drained = isolation::is_in_unresolved_hard_fork(context);
-    let is_clean = !context.ledger.drained
-        && context.ledger.ready
+    let is_clean = !context.ledger.rotation.drained
+        && context.ledger.rotation.ready
         && data_checks::due_effect(context).is_none();
     if must_stay_drained || is_clean || !probe.database.healthy {
         return back_up_good_binary(context, probe).unwrap_or(Flow::Wait);
@@ -224,8 +231,12 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     });
     // A database that came back unaided may fail again, so it must also stay healthy for that long.
     let healthy_from_ms = match probe.manager.started_on_request {
-        true => context.memory.started_ms,
-        false => context.memory.healthy_since_ms.unwrap_or(context.now.ms),
+        true => context.memory.started_ms.unwrap_or(0),
+        false => context
+            .memory
+            .health
+            .healthy_since_ms()
+            .unwrap_or(context.now.ms),
     };
     let answered_at_ms = context.work().map_or(0, |work| work.since_ms);
     if update_failed
@@ -238,7 +249,7 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     if let Some(effect) = data_checks::due_effect(context) {
         return context.run_effect(EffectOwner::Cleanup, Effect::Data(effect));
     }
-    if context.ledger.drained {
+    if context.ledger.rotation.drained {
         return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);
     }
     context.set_ready(true);
@@ -259,7 +270,7 @@ fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> O
         && !isolation::awaits_restore(context, probe);
     if !is_abandoned
         || !is_startable
-        || context.memory.restarted_for == Some(context.ledger.newest_generation)
+        || context.memory.cleanup.restarted_for == Some(context.ledger.newest_generation)
     {
         return None;
     }
@@ -269,7 +280,7 @@ fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> O
     {
         return None;
     }
-    context.memory.restarted_for = Some(context.ledger.newest_generation);
+    context.memory.cleanup.restarted_for = Some(context.ledger.newest_generation);
     data_checks::expect_unplanned_start(context);
     Some(context.run_effect(EffectOwner::Cleanup, swap::unplanned_start(context, digest)))
 }
@@ -277,9 +288,9 @@ fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> O
 /// Saves a copy of the running binary once it is known to be good. The database can then be
 /// started again even if the installed file is replaced or deleted.
 fn back_up_good_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
-    let last_good_digest = context.ledger.last_good.as_ref()?.digest;
-    let is_due = context.ledger.backed_up != Some(last_good_digest)
-        && context.now.ms >= context.memory.backup_retry_at_ms;
+    let last_good_digest = context.ledger.binaries.last_good.as_ref()?.digest;
+    let is_due = context.ledger.binaries.backed_up != Some(last_good_digest)
+        && context.now.ms >= context.memory.cleanup.backup_retry_at_ms;
     if !is_due || probe.database.digest != Some(last_good_digest) {
         return None;
     }
@@ -302,12 +313,12 @@ pub(super) fn handle_cleanup_result(
         }
         // The data could not be copied or restored yet, so the database was not started.
         (Effect::Start { .. }, Err(failure)) if failure.kind == FailureKind::DiskFull => {
-            context.memory.restarted_for = None;
+            context.memory.cleanup.restarted_for = None;
             context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
         }
         // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
         (Effect::BackUp { .. }, Err(_)) => {
-            context.memory.backup_retry_at_ms =
+            context.memory.cleanup.backup_retry_at_ms =
                 context.now.ms.saturating_add(BACKUP_RETRY_INTERVAL.0);
         }
         (_, Err(_)) => context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_INTERVAL.0),

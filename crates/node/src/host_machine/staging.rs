@@ -33,7 +33,7 @@ impl super::Ledger {
         let work = self
             .work
             .as_ref()
-            .filter(|work| StagingPart::from(work.part) == StagingPart::Rehearse);
+            .filter(|work| StagingPart::from(work.progress.part) == StagingPart::Rehearse);
         let policy = work.and_then(|work| work.intent.checked_policy());
         self.step() == Some(Step::Staging) && policy.is_some_and(|it| !it.skip_rehearsal)
     }
@@ -50,7 +50,7 @@ pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &Heal
     else {
         return Flow::Wait;
     };
-    match StagingPart::from(work.part) {
+    match StagingPart::from(work.progress.part) {
         StagingPart::Preflight if *back_up_data && probe.replication.is_some() => {
             let detail = "--back-up-data cannot be used with a database that replicates, because a restored \
                           member would lack writes that it has acknowledged; roll without it, \
@@ -134,7 +134,10 @@ fn preflight(
         return flow;
     }
     // There must be a binary to roll back to. One that may have lost data is the last choice.
-    let (healthy, last_good) = (probe.healthy_binary(), context.ledger.last_good.clone());
+    let (healthy, last_good) = (
+        probe.healthy_binary(),
+        context.ledger.binaries.last_good.clone(),
+    );
     let rollback_target = if data_checks::is_comparison_due(context) {
         last_good.or(healthy)
     } else {
@@ -162,7 +165,7 @@ fn choose_next_part(
     // A restart plan keeps the current binary, so there is nothing to download. Nor is there for a
     // node that runs the target but is not verified, and so is restarted as well.
     if work.intent.restart || probe.serves(target) && data_checks::is_comparison_due(context) {
-        context.update_work(|work| work.part = StagingPart::Rehearse.into());
+        context.update_work(|work| work.progress.part = StagingPart::Rehearse.into());
         return Flow::Continue;
     }
     if probe.serves(target) {
@@ -176,7 +179,7 @@ fn choose_next_part(
         );
         return work::fail(context, Step::Staging, Class::VersionMismatch, detail);
     }
-    context.update_work(|work| work.part = StagingPart::Fetch.into());
+    context.update_work(|work| work.progress.part = StagingPart::Fetch.into());
     Flow::Continue
 }
 
@@ -194,9 +197,12 @@ fn fetch(
         .staging
         .0
         .saturating_sub(context.elapsed(work.since_ms));
-    if let Some(failure) = &work.failure {
+    if let Some(failure) = &work.progress.failure {
         let is_transient = matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
-        if !is_transient || work.failed_attempts > deadlines.staging_retries || remaining_ms == 0 {
+        if !is_transient
+            || work.progress.failed_attempts > deadlines.staging_retries
+            || remaining_ms == 0
+        {
             return fail_staging(context, failure);
         }
         let backoff = Millis(backoff_ms(context, work));
@@ -235,12 +241,12 @@ fn fail_staging(context: &mut StepContext, failure: &Failure) -> Flow {
 /// the machine deterministic.
 fn backoff_ms(context: &StepContext, work: &Work) -> u64 {
     let base_delay_ms = 1_000_u64
-        .checked_shl(work.failed_attempts.saturating_sub(1).min(16))
+        .checked_shl(work.progress.failed_attempts.saturating_sub(1).min(16))
         .unwrap_or(BACKOFF_MAX.0)
         .min(BACKOFF_MAX.0);
     let seed = format!(
         "{} {} {}",
-        context.ledger.node, work.intent.generation, work.failed_attempts
+        context.ledger.node, work.intent.generation, work.progress.failed_attempts
     );
     let jitter = Digest::of(seed.as_bytes());
     let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));

@@ -39,7 +39,7 @@ enum Milestone {
 
 /// The volatile state of the check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Tracker {
+pub(super) struct Tracker {
     is_supported: bool,
     /// When the last attempt to read began, and the last successful one.
     attempted_ms: Option<u64>,

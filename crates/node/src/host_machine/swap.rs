@@ -12,14 +12,18 @@ use aegis_updates_model::fleet::intent::{Goal, PermitKind};
 use aegis_updates_model::fleet::observation::{IntentResult, Report};
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::progress::Step;
+use serde::{Deserialize, Serialize};
 
 use super::action::{DataCopy, Effect, LaunchConfig, Restore};
 use super::context::{Flow, StepContext};
-use super::input::{Failure, HealthProbe};
+use super::data_checks::Protection;
+use super::fence::LastAttempt;
+use super::input::{Failure, HealthProbe, Process};
 use super::ledger::Work;
-use super::part::{Part, RestartPart, SwapPart};
+use super::part::{Part, Progress, RestartPart, SwapPart};
 use super::permits::PermitStatus;
-use super::{data_checks, drain, fallback, permits, probes, reports, revert, work};
+use super::restore::RestoreStage;
+use super::{data_checks, drain, fallback, permits, reports, revert, work};
 
 /// The timeout for the peer query between stop and start. It is short because it adds to the
 /// downtime. A peer that misses it provides no baseline.
@@ -27,16 +31,36 @@ const PEER_BASELINE_TIMEOUT: Millis = Millis(500);
 /// The delay before a failed start is retried.
 const START_RETRY_INTERVAL: Millis = Millis(1_000);
 
+/// What a piece of work records about the process that it replaces. The fields outlast the restart,
+/// because the handling of a failure reads them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restart {
+    /// The process that the restart must replace.
+    pub replaces: Option<Process>,
+    /// The binary that was using the data when the work first reached its commit point.
+    #[serde(default, rename = "ran")]
+    pub previous_binary: Option<Digest>,
+    /// In a rollback, the binary to reinstall if the target does not start. See `fallback`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub working_binary: Option<Digest>,
+    /// How the data is protected during the restart. `None` until `DataEffect::Protect` has run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Protection>,
+    /// Set once a rollback resorts to a start without the firewall rules. See `fence`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_attempt: Option<LastAttempt>,
+}
+
 /// Installs the new binary: verifies the prepared file in this daemon process, obtains the restart
 /// permit and renames the file.
 pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let Some(target_digest) = work.intent.goal.target_binary().map(|binary| binary.digest) else {
         return Flow::Wait;
     };
-    if let Some(failure) = &work.failure {
+    if let Some(failure) = &work.progress.failure {
         return work::fail_with_effect_error(context, Step::Swapping, Class::ApplyFailed, failure);
     }
-    let part = SwapPart::from(work.part);
+    let part = SwapPart::from(work.progress.part);
     if part == SwapPart::Done {
         return work::enter(context, Step::Restarting);
     }
@@ -50,7 +74,7 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
             return work::enter(context, Step::Restarting);
         }
         if probe.database.installed.is_some() {
-            context.ledger.swapped = false;
+            context.ledger.binaries.swapped = false;
             context.update_work(|work| work.past_commit_point = false);
             return Flow::Continue;
         }
@@ -71,7 +95,9 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
     // previous daemon may have crashed before load balancers noticed the drain, or the database
     // may be up again.
     let grace = BalancerWait::DrainGrace;
-    if !probe.is_down() && !context.balancers_follow(work, context.ledger.unready_since_ms, grace) {
+    if !probe.is_down()
+        && !context.balancers_follow(work, context.ledger.rotation.unready_since_ms, grace)
+    {
         return Flow::Wait;
     }
     match permits::poll_permit(context, PermitKind::Restart) {
@@ -111,20 +137,21 @@ fn commit_swap(
     let observed = context.memory.probe.as_ref().map(|probe| &probe.database);
     let installed = observed.and_then(|observed| observed.installed);
     let previous_digest = work
+        .restart
         .previous_binary
         .or(observed.and_then(|observed| observed.digest))
         .or(installed);
     context.update_work(|work| {
-        (work.past_commit_point, work.previous_binary) = (true, previous_digest)
+        (work.past_commit_point, work.restart.previous_binary) = (true, previous_digest)
     });
     if work.intent.backup_to_restore.is_some() {
-        context.ledger.awaiting_restore = Some(target_digest);
+        context.ledger.binaries.awaiting_restore = Some(target_digest);
     }
     // The binary is already in place, so there is nothing to rename.
-    if installed == Some(target_digest) && context.ledger.prepared != Some(target_digest) {
+    if installed == Some(target_digest) && context.ledger.binaries.prepared != Some(target_digest) {
         return context.next_part();
     }
-    context.ledger.swapped = true;
+    context.ledger.binaries.swapped = true;
     context.run_for_work(Effect::Swap {
         digest: target_digest,
         not_after_ms: Some(not_after_ms),
@@ -145,31 +172,29 @@ pub(super) fn drive_restarting(
     };
     if must_stop_again(context, work, probe, target_digest) {
         context.update_work(|work| {
-            work.part = Part::FIRST;
-            work.protection = None;
-            work.failed_attempts = 0;
-            work.failure = None;
+            work.restart.protection = None;
+            work.progress = Progress::at(Part::FIRST);
         });
         return Flow::Continue;
     }
-    match RestartPart::from(work.part) {
+    match RestartPart::from(work.progress.part) {
         RestartPart::Stop => stop(context, work, probe, target_digest),
         // All peers are down too, so there is no baseline. Tell the leader that this node has
         // stopped.
         RestartPart::AskPeers if work.intent.hard_fork => {
             reports::report(context, Report::Stopped);
             context.update_work(|work| {
-                work.peer_baselines.get_or_insert_default();
+                work.peers.baselines.get_or_insert_default();
             });
             context.next_part()
         }
         // A rollback is verified by the node's own health and needs no baseline. A failed query
         // does not delay the start either.
         RestartPart::AskPeers
-            if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() =>
+            if matches!(goal, Goal::Rollback { .. }) || work.progress.failure.is_some() =>
         {
             context.update_work(|work| {
-                work.peer_baselines.get_or_insert_default();
+                work.peers.baselines.get_or_insert_default();
             });
             context.next_part()
         }
@@ -192,8 +217,8 @@ fn must_stop_again(
     probe: &HealthProbe,
     target: Digest,
 ) -> bool {
-    let part = RestartPart::from(work.part);
-    let is_resumed = context.memory.changed_ms == context.memory.started_ms
+    let part = RestartPart::from(work.progress.part);
+    let is_resumed = Some(context.memory.changed_ms) == context.memory.started_ms
         && matches!(part, RestartPart::AskPeers | RestartPart::Start);
     let runs_other = probe.database.digest.is_some_and(|it| it != target);
     let acts_alone = !work.intent.hard_fork && work.intent.backup_to_restore.is_none();
@@ -211,14 +236,15 @@ fn stop(
     probe: &HealthProbe,
     target_digest: Digest,
 ) -> Flow {
-    if work.protection.is_none()
+    if work.restart.protection.is_none()
         && let Some(flow) = data_checks::retry_protection(context, work)
     {
         return flow;
     }
-    if let Some(failure) = &work.failure {
+    if let Some(failure) = &work.progress.failure {
         // Without a new decision, the target would start on files that the other binary has written.
-        let is_decided = work.protection.is_some() || work.intent.checked_policy().is_none();
+        let is_decided =
+            work.restart.protection.is_some() || work.intent.checked_policy().is_none();
         return match context.fresh_probe() {
             None => Flow::Wait,
             Some(probe) if probe.is_down() && is_decided => context.next_part(),
@@ -226,17 +252,18 @@ fn stop(
         };
     }
     let is_replacement = |process| {
-        work.replaces
+        work.restart
+            .replaces
             .is_some_and(|old| !old.is_same_process(&process))
     };
     if probe.process.is_some_and(is_replacement) && probe.database.digest == Some(target_digest) {
         // The restart happened before this daemon started. Do not stop the new process.
-        context.ledger.swapped = false;
+        context.ledger.binaries.swapped = false;
         return work::enter(context, Step::Verifying);
     }
     // Do not stop a healthy database before catching up with the log. The ledger may be an old
     // copy that describes work that ended long ago.
-    if probe.database.healthy && !probes::has_contact_since_start(context) {
+    if probe.database.healthy && !context.has_contact_since_start() {
         return Flow::Wait;
     }
     if let Some(flow) = drain::revert_if_recovered(context, work) {
@@ -248,7 +275,7 @@ fn stop(
     }
     if let Some(process) = probe.process {
         context.update_work(|work| {
-            work.replaces.get_or_insert(process);
+            work.restart.replaces.get_or_insert(process);
         });
     }
     // Stop even if no process is running. The supervisor may have started the old binary since
@@ -271,14 +298,15 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
     };
     let unstarted_work = context
         .work()
-        .filter(|_| context.ledger.swapped)
+        .filter(|_| context.ledger.binaries.swapped)
         .filter(installs_digest);
     Effect::Start {
         digest,
         launch_config: LaunchConfig::Previous { plan: None },
         copy: unstarted_work.and_then(Work::data_copy),
         restore: None,
-        steps_aside: context.ledger.is_restoring() && context.memory.has_restore_failed_to_start,
+        steps_aside: context.ledger.is_restoring()
+            && context.memory.recovery.stage == RestoreStage::FailedToStart,
         timeout: revert::deadlines(context).start,
     }
 }
@@ -287,11 +315,11 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
 /// the two versions never run together.
 fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
     let deadlines = &work.intent.deadlines;
-    if let Some(failure) = &work.failure {
+    if let Some(failure) = &work.progress.failure {
         if failure.is_refusal {
             fallback::record_stopped_binary(context, work);
         }
-        if failure.is_refusal || work.failed_attempts > deadlines.restart_retries {
+        if failure.is_refusal || work.progress.failed_attempts > deadlines.restart_retries {
             return fail_restart(context, failure);
         }
         return context.retry_after(START_RETRY_INTERVAL);
@@ -328,7 +356,7 @@ pub(super) fn planned_start(work: &Work, target_digest: Digest) -> Effect {
             backup,
             timeout: deadlines.backup,
         }),
-        steps_aside: work.last_attempt.is_some(),
+        steps_aside: work.restart.last_attempt.is_some(),
         timeout: deadlines.start,
     }
 }
@@ -364,6 +392,7 @@ impl Work {
     /// copied or restored. The process manager would otherwise restart it immediately.
     fn must_stay_down(&self) -> bool {
         let protection_needs_downtime = self
+            .restart
             .protection
             .is_some_and(|protection| protection.stays_down);
         protection_needs_downtime
@@ -391,7 +420,7 @@ impl Work {
         // binary that ran before.
         let mut owners = [rollback_target.digest]
             .into_iter()
-            .chain(self.previous_binary);
+            .chain(self.restart.previous_binary);
         Some(DataCopy {
             binary: owners.find(|owner| *owner != target.digest)?,
             plan: self.intent.plan,

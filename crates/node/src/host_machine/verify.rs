@@ -5,7 +5,7 @@
 //! must then soak before the host reports success and the next node can be updated. This keeps a
 //! bad release from reaching clients or further nodes.
 //!
-//! Each step consists of parts (`Work::part`). Host checks are the plan's hooks and the checks in
+//! Each step consists of parts (see `part`). Host checks are the plan's hooks and the checks in
 //! the host's configuration. A baseline is the time at which a peer database last saw this node
 //! before the restart.
 
@@ -18,6 +18,7 @@ use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::Rejoin;
 use aegis_updates_model::plans::balancer_waits::BalancerWait;
 use aegis_updates_model::plans::progress::Step;
+use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
@@ -40,6 +41,17 @@ const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
 const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
 const CHECK_TIMEOUT: Millis = Millis(10_000);
 
+/// The evidence that the restarted database has rejoined its peers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerEvidence {
+    /// Each peer's `last_seen` time for this node while the database was down. A later value shows
+    /// that the node has rejoined.
+    #[serde(rename = "marks")]
+    pub baselines: Option<BTreeMap<String, Option<u64>>>,
+    /// How the node was found to have rejoined. `None` until then.
+    pub rejoin: Option<Rejoin>,
+}
+
 impl Work {
     /// Returns by how much the comparison starts ahead of the last but one health probe. Only its survey
     /// of the files runs in that time, so it counts nothing before that probe would.
@@ -48,7 +60,7 @@ impl Work {
     pub fn comparison_lead(&self) -> Option<Millis> {
         let deadlines = &self.intent.deadlines;
         let is_first_attempt =
-            self.phase == Phase::At(Step::Verifying) && self.failed_attempts == 0;
+            self.phase == Phase::At(Step::Verifying) && self.progress.failed_attempts == 0;
         (is_first_attempt && !self.is_rollback() && deadlines.health_successes > 2)
             .then_some(deadlines.health_interval)
     }
@@ -59,15 +71,15 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     let deadlines = &work.intent.deadlines;
     // Require at least one, because zero would disable verification.
     let required_probes = deadlines.health_successes.max(1);
-    if context.memory.good_probes >= required_probes {
+    if context.memory.health.good_probes() >= required_probes {
         if let Some(flow) = data_checks::verify_data(context, work) {
             return flow;
         }
         // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
         // undrain.
-        let can_serve_early = probe.serves_alone && work.failure.is_none();
+        let can_serve_early = probe.serves_alone && work.progress.failure.is_none();
         if can_serve_early && !waits_for_others(context, work) {
-            if context.ledger.drained {
+            if context.ledger.rotation.drained {
                 return context.run_for_work(Effect::Undrain);
             }
             context.set_ready(true);
@@ -81,7 +93,7 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     } else {
         1
     };
-    if context.memory.good_probes >= required_probes.saturating_sub(probes_left).max(1)
+    if context.memory.health.good_probes() >= required_probes.saturating_sub(probes_left).max(1)
         && data_checks::is_comparison_due(context)
         && let Some(flow) = data_checks::verify_data(context, work)
     {
@@ -91,7 +103,7 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     if let Some(detail) = exits::verification_failure(context, work, probe) {
         return work::fail(context, Step::Verifying, Class::HealthGateFailed, detail);
     }
-    if context.memory.wrong_versions >= required_probes {
+    if context.memory.health.wrong_versions() >= required_probes {
         let expected_version = work
             .intent
             .goal
@@ -118,7 +130,7 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
         return flow;
     }
     // Do not time out in the middle of a run of healthy probes.
-    if context.memory.good_probes > 0 {
+    if context.memory.health.good_probes() > 0 {
         return Flow::Wait;
     }
     let detail = format!(
@@ -126,7 +138,7 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
         probe.describe(),
         format_duration(timeout.0)
     );
-    if context.memory.wrong_versions > 0 {
+    if context.memory.health.wrong_versions() > 0 {
         return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
     }
     let detail = work::add_timeout_flag_if_running(context, detail, "--verify-deadline");
@@ -141,8 +153,8 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
         return flow;
     }
     let timed_out = context.elapsed(work.since_ms) >= deadlines.rejoin.0;
-    match RejoinPart::from(work.part) {
-        RejoinPart::AwaitPeers if work.rejoin.is_some() => context.next_part(),
+    match RejoinPart::from(work.progress.part) {
+        RejoinPart::AwaitPeers if work.peers.rejoin.is_some() => context.next_part(),
         // If the adapter reports on replication, wait until the database has caught up.
         RejoinPart::AwaitPeers if probe.replication.is_some() => {
             await_catch_up(context, work, probe, timed_out)
@@ -153,7 +165,7 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
         }
         // If no peer lists this node at all, stop waiting and rely on the node's own health.
         RejoinPart::AwaitPeers
-            if !is_listed_by_any_peer(work.peer_baselines.as_ref())
+            if !is_listed_by_any_peer(work.peers.baselines.as_ref())
                 && (timed_out
                     || context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
                         && has_peer_baseline(work)) =>
@@ -161,7 +173,7 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
             accept_own_health(context)
         }
         RejoinPart::AwaitPeers if timed_out => {
-            let detail = match &work.failure {
+            let detail = match &work.progress.failure {
                 Some(failure) => format!("failed to query any peer: {}", failure.detail),
                 None => "no healthy peer saw this database rejoin".to_owned(),
             };
@@ -176,8 +188,8 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
         }
         // Undrain, with retries until the step's timeout.
         RejoinPart::Undrain if waits_for_others(context, work) => Flow::Wait,
-        RejoinPart::Undrain if !context.ledger.drained => return_to_rotation(context),
-        RejoinPart::Undrain => match &work.failure {
+        RejoinPart::Undrain if !context.ledger.rotation.drained => return_to_rotation(context),
+        RejoinPart::Undrain => match &work.progress.failure {
             Some(failure) if timed_out => {
                 work::fail_with_effect_error(context, Step::Rejoining, Class::RejoinFailed, failure)
             }
@@ -185,7 +197,7 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
             None => context.run_for_work(Effect::Undrain),
         },
         // Become ready, and give load balancers time to notice.
-        RejoinPart::Settle if !context.ledger.ready => return_to_rotation(context),
+        RejoinPart::Settle if !context.ledger.rotation.ready => return_to_rotation(context),
         RejoinPart::Settle
             if !context.balancers_follow(work, work.since_ms, BalancerWait::ReadySettle) =>
         {
@@ -206,7 +218,7 @@ fn await_catch_up(
     let replication = probe.replication.as_ref();
     match replication.and_then(|replication| replication.caught_up.as_ref().err()) {
         None => {
-            context.update_work(|work| work.rejoin = Some(Rejoin::Peers));
+            context.update_work(|work| work.peers.rejoin = Some(Rejoin::Peers));
             context.next_part()
         }
         Some(_) if !timed_out => Flow::Wait,
@@ -235,7 +247,7 @@ fn waits_for_others(context: &StepContext, work: &Work) -> bool {
 
 /// Accepts the node's own health as evidence that it has rejoined.
 fn accept_own_health(context: &mut StepContext) -> Flow {
-    context.update_work(|work| work.rejoin = Some(Rejoin::SelfCheck));
+    context.update_work(|work| work.peers.rejoin = Some(Rejoin::SelfCheck));
     context.next_part()
 }
 
@@ -244,9 +256,9 @@ fn return_to_rotation(context: &mut StepContext) -> Flow {
     let now_ms = context.now.ms;
     context.set_ready(true);
     context.update_work(|work| {
-        work.part = RejoinPart::Settle.into();
+        work.progress.part = RejoinPart::Settle.into();
         work.since_ms = now_ms;
-        work.failure = None;
+        work.progress.failure = None;
     });
     Flow::Continue
 }
@@ -260,23 +272,23 @@ pub(super) fn handle_peer_responses(
     let Some(work) = &mut context.ledger.work else {
         return;
     };
-    work.failure = None;
+    work.progress.failure = None;
     if work.phase != Phase::At(Step::Rejoining) {
-        work.peer_baselines = Some(peers);
+        work.peers.baselines = Some(peers);
         context.next_part();
         return;
     }
-    let baselines = work.peer_baselines.get_or_insert_default();
+    let baselines = work.peers.baselines.get_or_insert_default();
     // There is no healthy peer to ask.
     if peers.is_empty() {
-        work.rejoin = Some(Rejoin::SelfCheck);
+        work.peers.rejoin = Some(Rejoin::SelfCheck);
     }
     for (peer, last_seen) in peers {
         match (baselines.get(&peer), last_seen) {
             // The peer has started to list this node.
-            (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
+            (Some(None), Some(_)) => work.peers.rejoin = Some(Rejoin::Peers),
             (Some(Some(baseline)), Some(last_seen)) if last_seen > *baseline => {
-                work.rejoin = Some(Rejoin::Peers);
+                work.peers.rejoin = Some(Rejoin::Peers);
             }
             (Some(_), _) => {}
             // This peer was not reachable earlier, so its first response is the baseline.
@@ -285,7 +297,7 @@ pub(super) fn handle_peer_responses(
             }
         }
     }
-    if work.rejoin.is_some() {
+    if work.peers.rejoin.is_some() {
         context.memory.retry_at_ms = 0;
     }
 }
@@ -302,7 +314,7 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
     } else {
         deadlines.soak
     };
-    let healthy_since = context.memory.healthy_since_ms;
+    let healthy_since = context.memory.health.healthy_since_ms();
     let healthy_ms = healthy_since.map(|since| context.elapsed(since.max(work.since_ms)));
     if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
         let soak_timeout = deadlines.soaking_max();
@@ -326,7 +338,7 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
         return Flow::Wait;
     }
     // A rollback skips the host checks, so that a broken check cannot block it.
-    if is_rollback || SoakPart::from(work.part) == SoakPart::Done {
+    if is_rollback || SoakPart::from(work.progress.part) == SoakPart::Done {
         if !statements::conclude_soak(context, work) {
             return Flow::Wait;
         }
@@ -341,15 +353,15 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
 /// result is retried indefinitely, and the node's update stays in progress. An outage of the
 /// check therefore neither rolls back a good release nor lets a bad one continue.
 fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
-    let Some(failure) = &work.failure else {
+    let Some(failure) = &work.progress.failure else {
         return context.run_for_work(Effect::Check {
             hooks: work.hooks(),
             timeout: CHECK_TIMEOUT,
         });
     };
     // Derive how long the check has been failing from the number of retries.
-    let failing_ms =
-        u64::from(work.failed_attempts.saturating_sub(1)).saturating_mul(CHECK_RETRY_INTERVAL.0);
+    let failing_ms = u64::from(work.progress.failed_attempts.saturating_sub(1))
+        .saturating_mul(CHECK_RETRY_INTERVAL.0);
     let grace = work.intent.deadlines.health_grace;
     if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
         return work::fail_with_effect_error(
@@ -362,10 +374,10 @@ fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
     context.memory.retry_at_ms = context.now.ms.saturating_add(CHECK_RETRY_INTERVAL.0);
     let check_failed = failure.kind == FailureKind::Permanent;
     context.update_work(|work| {
-        work.failure = None;
+        work.progress.failure = None;
         // A missing result says nothing about the release, so it restarts the grace period.
-        work.failed_attempts = if check_failed {
-            work.failed_attempts
+        work.progress.failed_attempts = if check_failed {
+            work.progress.failed_attempts
         } else {
             0
         };
@@ -375,7 +387,8 @@ fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
 
 /// Whether any peer has provided a baseline.
 fn has_peer_baseline(work: &Work) -> bool {
-    work.peer_baselines
+    work.peers
+        .baselines
         .as_ref()
         .is_some_and(|baselines| !baselines.is_empty())
 }

@@ -3,7 +3,7 @@
 //!
 //! The steps are in `staging`, `drain`, `swap` and `verify`. The swap of the binary is the commit
 //! point. A failure before it returns the node to rotation unchanged (a revert). After it, only a
-//! rollback can undo the update. A step consists of parts (`Work::part`), each of which usually
+//! rollback can undo the update. A step consists of parts (see `part`), each of which usually
 //! runs one effect.
 
 use aegis_updates_model::base::failure::Class;
@@ -17,10 +17,11 @@ use super::context::{Flow, StepContext};
 use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
-use super::part::{Part, RestartPart};
+use super::part::{Part, Progress, RestartPart};
 use super::permits::PermitStatus;
 use super::{
-    data_loss, drain, fallback, fence, permits, probes, reports, revert, staging, swap, verify,
+    binaries, data_loss, drain, fallback, fence, permits, probes, reports, revert, staging, swap,
+    verify,
 };
 
 /// Makes one transition in the current phase, or cleans up if there is no unfinished work.
@@ -74,7 +75,7 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
         Goal::Rollback { .. } if is_active || probe.is_down() => request_drain(context, work),
         // The node holds a slot from an earlier plan. Only a result frees it, or lets the next plan
         // take it over.
-        _ if context.ledger.missing_data.is_some()
+        _ if context.ledger.data.missing_data.is_some()
             || is_still_assigned_staging(context)
             || serves_with_open_permit(context, probe) =>
         {
@@ -93,7 +94,7 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
 fn serves_with_open_permit(context: &StepContext, probe: &HealthProbe) -> bool {
     let applied = context.memory.applied.iter();
     let mut permits = applied.flat_map(|it| &it.open_permits);
-    context.ledger.ready
+    context.ledger.rotation.ready
         && probe.database.healthy
         && !probe.database.drained
         && permits.any(|permit| permit.kind == PermitKind::Restart)
@@ -175,20 +176,17 @@ pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
             .work()
             .and_then(|work| work.intent.goal.target_binary())
     {
-        probes::record_irreversible_install(context, target.digest);
+        binaries::record_irreversible_install(context, target.digest);
         data_loss::record_data_copy(context);
     }
     let now_ms = context.now.ms;
     context.update_work(|work| {
         work.phase = Phase::At(step);
         work.since_ms = now_ms;
-        work.part = Part::FIRST;
-        work.failed_attempts = 0;
-        work.failure = None;
+        work.progress = Progress::at(Part::FIRST);
     });
     if step == Step::Verifying {
-        probes::reset_health_counters(context);
-        context.memory.first_exit_ms = None;
+        context.memory.begin_verification();
         // An earlier crash loop would mark the new process unhealthy for a minute, while clients wait.
         context.memory.restarts.clear();
         context.request_probe();
@@ -222,8 +220,8 @@ pub(super) fn handle_work_result(
                 FailureKind::Cancelled | FailureKind::LeaseExpired
             ) => {}
         Err(failure) => context.update_work(|work| {
-            work.failed_attempts = work.failed_attempts.saturating_add(1);
-            work.failure = Some(failure);
+            work.progress.failed_attempts = work.progress.failed_attempts.saturating_add(1);
+            work.progress.failure = Some(failure);
         }),
     }
 }
@@ -243,8 +241,8 @@ fn complete_part(context: &mut StepContext, effect: &Effect, output: &EffectOutp
             format!("the new process is running binary {digest} instead of {expected_digest}");
         context.update_work(|work| {
             // Exceed every retry limit.
-            work.failed_attempts = u32::MAX;
-            work.failure = Some(Failure::new(FailureKind::Permanent, detail));
+            work.progress.failed_attempts = u32::MAX;
+            work.progress.failure = Some(Failure::new(FailureKind::Permanent, detail));
         });
         return;
     }
@@ -316,14 +314,14 @@ fn has_process_failed(context: &StepContext, class: Class) -> bool {
     matches!(
         class,
         Class::HealthGateFailed | Class::LauncherActivationFailed
-    ) && context.ledger.awaiting_restore.is_none()
+    ) && context.ledger.binaries.awaiting_restore.is_none()
 }
 
 fn will_fall_back(context: &StepContext, class: Class) -> bool {
     let (probe, work) = (context.memory.probe.as_ref(), context.work());
     has_process_failed(context, class)
         && probe.is_some_and(|it| !it.responds())
-        && work.is_some_and(|it| it.past_commit_point && it.working_binary.is_some())
+        && work.is_some_and(|it| it.past_commit_point && it.restart.working_binary.is_some())
 }
 
 /// Adds a pointer to the database's log if the database failed to start or to become healthy.
@@ -365,7 +363,9 @@ pub(super) fn fail_with_effect_error(
         }
         class => class,
     };
-    let flag = context.work().and_then(|it| timeout_flag(step, it.part));
+    let flag = context
+        .work()
+        .and_then(|it| timeout_flag(step, it.progress.part));
     let detail = match flag.filter(|_| failure.kind == FailureKind::TimedOut) {
         Some(flag) => add_timeout_flag(context, failure.detail.clone(), flag),
         None => failure.detail.clone(),
@@ -417,8 +417,8 @@ pub(super) fn add_timeout_flag_if_running(
 
 /// Records the target as the last good binary and reports success.
 pub(super) fn succeed(context: &mut StepContext, work: &Work) -> Flow {
-    let rejoin = work.rejoin.unwrap_or(Rejoin::SelfCheck);
-    context.ledger.last_good = work.intent.goal.target_binary().cloned();
+    let rejoin = work.peers.rejoin.unwrap_or(Rejoin::SelfCheck);
+    context.ledger.binaries.last_good = work.intent.goal.target_binary().cloned();
     reports::report_answer(
         context,
         match work.intent.goal {
@@ -436,7 +436,7 @@ pub(super) fn answer_if_satisfied(
     probe: &HealthProbe,
 ) -> Option<IntentResult> {
     // Only a restart can bring missing data back.
-    if context.ledger.missing_data.is_some() {
+    if context.ledger.data.missing_data.is_some() {
         return None;
     }
     // A restart plan is never satisfied in advance, because a probe does not show which settings

@@ -220,7 +220,7 @@ mod tests {
         let record = serde_json::json!({ "unreported": [losses[0]] });
         std::fs::write(dirs.data_checks().join("standby.json"), record.to_string()).unwrap();
         let mut ledger = Ledger::new(config.node.name.clone());
-        ledger.recorded_losses.push(losses[1].clone());
+        ledger.reports.recorded_losses.push(losses[1].clone());
         let file = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
         file.save(&ledger).unwrap();
         assert_eq!(unacknowledged_losses(&config, path).await, losses);

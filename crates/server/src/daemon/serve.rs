@@ -92,7 +92,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let listeners = Listeners::bind(&config).await?;
     // Use the ledger's last readiness until the first probe, so that a daemon restart does not
     // affect the load balancer.
-    let readiness_switch = if initial_ledger.ready {
+    let readiness_switch = if initial_ledger.rotation.ready {
         ReadinessSwitch::new(
             ReadinessState::Ready,
             "the node was ready before the daemon started",

@@ -74,7 +74,7 @@ fn comparison_precedes_the_last_probe_and_clients_return_after_it() {
     (intent.data_policy, intent.deadlines.health_successes) = (Some(DataPolicy::default()), 6);
     for (effect, probes) in [("compare_data", 4), ("replay_writes", 6)] {
         harness.run_until_effect(effect);
-        assert_eq!(harness.host.memory.good_probes, probes, "{effect}");
+        assert_eq!(harness.host.memory.health.good_probes(), probes, "{effect}");
     }
 }
 
@@ -87,10 +87,10 @@ fn only_the_first_comparison_starts_a_probe_early() {
     intent.deadlines.health_successes = 4;
     let interval = intent.deadlines.health_interval;
     harness.run_until_effect("compare_data");
-    assert_eq!(harness.host.memory.good_probes, 2);
+    assert_eq!(harness.host.memory.health.good_probes(), 2);
     let mut work = harness.host.ledger.work.clone().unwrap();
     assert_eq!(work.comparison_lead(), Some(interval));
-    work.failed_attempts = 1;
+    work.progress.failed_attempts = 1;
     assert_eq!(work.comparison_lead(), None);
 }
 
@@ -162,7 +162,7 @@ fn node_with_missing_data_stays_out_of_rotation_until_it_is_rolled_back() {
         run_with_data_checks(&mut harness, stage(Some("url"))),
         IntentResult::Staged
     ));
-    assert!(!harness.ready && harness.host.ledger.drained);
+    assert!(!harness.ready && harness.host.ledger.rotation.drained);
     assert_eq!(position(&harness, "replay_writes"), None);
 
     harness.failures.clear();

@@ -139,7 +139,7 @@ fn isolated_host_never_undoes_irreversible_update() {
         // As a last resort, an operator installs the old binary manually.
         (harness.model.installed, harness.model.running) = (old().digest, Some(old().digest));
         harness.run_for(300_000);
-        assert_eq!(harness.host.ledger.last_good, Some(old()));
+        assert_eq!(harness.host.ledger.binaries.last_good, Some(old()));
     }
 }
 

@@ -285,7 +285,7 @@ fn isolated_host_starts_previously_run_binaries() {
             (Some(previous_binary.digest), installed.digest);
         harness.contact = false;
         harness.run_for(15_000);
-        assert_eq!(harness.host.ledger.last_good, Some(old()));
+        assert_eq!(harness.host.ledger.binaries.last_good, Some(old()));
         harness.model.running = None;
         harness.run_for(1_000);
         assert_eq!(

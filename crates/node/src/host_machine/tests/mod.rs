@@ -43,3 +43,4 @@ mod random_faults;
 mod reports;
 
 mod stale_ledger;
+mod stored_ledger;

@@ -106,10 +106,10 @@ fn old_version_counts_as_healthy_before_restart() {
     harness.allowed_permits.remove(&PermitKind::Restart);
     harness.apply_intent(update());
     while !harness.entered_steps().contains(&Step::Swapping) {
-        assert!(harness.host.memory.healthy_since_ms.is_some());
+        assert!(harness.host.memory.health.healthy_since_ms().is_some());
         harness.run_for(250);
     }
-    assert!(harness.host.memory.healthy_since_ms.is_some());
+    assert!(harness.host.memory.health.healthy_since_ms().is_some());
 }
 
 #[test]
@@ -127,13 +127,13 @@ fn report_after_restart_omits_old_process() {
         healthy: false,
         drained: true,
     };
-    assert_eq!(harness.host.ledger.reported, Some(reported));
+    assert_eq!(harness.host.ledger.reports.database, Some(reported));
 }
 
 #[test]
 fn unready_node_is_reported_as_drained() {
     let mut harness = Harness::new();
-    let reported = harness.host.ledger.reported.as_ref();
+    let reported = harness.host.ledger.reports.database.as_ref();
     assert_eq!(reported.map(|database| database.drained), Some(false));
     harness.apply_intent(update());
     while harness.ready {

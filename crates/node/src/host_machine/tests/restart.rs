@@ -25,7 +25,7 @@ fn old_process_health_does_not_verify_new_process() {
     }
     // The old process stops slowly and stays healthy until it exits.
     harness.run_for(3_000);
-    assert!(harness.host.memory.good_probes > Harness::deadlines().health_successes);
+    assert!(harness.host.memory.health.good_probes() > Harness::deadlines().health_successes);
     harness.release();
     let answer = harness.finish();
     let class = Class::HealthGateFailed;

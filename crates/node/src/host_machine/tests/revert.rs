@@ -127,7 +127,8 @@ fn recovered_node_waits_for_rollback_before_serving() {
     let healthy_since_ms = harness
         .host
         .memory
-        .healthy_since_ms
+        .health
+        .healthy_since_ms()
         .expect("the database should be healthy");
     // The node returns to rotation exactly `RECONNECT_GRACE` after it became healthy.
     harness.now.ms = healthy_since_ms + RECONNECT_GRACE.0 - 1;

@@ -16,7 +16,7 @@ fn copied_in_mid_swap() -> (Ledger, Harness) {
     let mut harness = Harness::new();
     harness.hold("swap");
     harness.apply_intent(update());
-    while !harness.host.ledger.swapped {
+    while !harness.host.ledger.binaries.swapped {
         harness.run_for(250);
     }
     let stale_ledger = harness.host.ledger.clone();
@@ -32,7 +32,7 @@ fn stale_ledger_stops_nothing_before_log_catch_up() {
     // The member's Raft store is as old as the ledger, and the host has no quorum.
     let current = harness.applied.clone();
     harness.applied.result = None;
-    harness.applied.sequence = stale_ledger.sequence;
+    harness.applied.sequence = stale_ledger.reports.sequence;
     harness.contact = false;
     harness.host = Host::new(stale_ledger);
     harness.send(Input::Restarted);

@@ -25,7 +25,7 @@ fn update_runs_every_step_once() {
         harness.run_for(250);
     }
     assert!(
-        harness.ready && !harness.host.ledger.drained,
+        harness.ready && !harness.host.ledger.rotation.drained,
         "the node should soak in rotation"
     );
     let effects_before_soak = harness.effects.len();
@@ -517,7 +517,7 @@ fn staged_binary_is_not_pruned() {
 
 #[test]
 fn unverified_binary_is_startable_but_not_good() {
-    let good = |harness: &Harness| harness.host.ledger.last_good.clone();
+    let good = |harness: &Harness| harness.host.ledger.binaries.last_good.clone();
     let startable = |harness: &Harness| harness.host.ledger.startable_binaries();
     let mut harness = Harness::new();
     assert_eq!(good(&harness), Some(old()));

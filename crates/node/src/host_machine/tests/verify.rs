@@ -237,7 +237,7 @@ fn node_fails_only_after_health_grace() {
         let mut harness = soaking_host();
         harness.unhealthy.insert(new().digest);
         harness.run_for(250);
-        let since_ms = harness.host.memory.unhealthy_since_ms;
+        let since_ms = harness.host.memory.health.unhealthy_since_ms();
         harness.now.ms = since_ms.expect("the database is unhealthy") + unhealthy_ms;
         harness.send(Input::HealthProbe(harness.probe()));
         // Failed work has no current step.
@@ -256,7 +256,7 @@ fn standalone_database_serves_before_peers_see_it() {
     while !harness.entered_steps().contains(&Step::Rejoining) {
         harness.run_for(250);
     }
-    assert!(harness.ready && !harness.host.ledger.drained);
+    assert!(harness.ready && !harness.host.ledger.rotation.drained);
     assert_eq!(harness.applied.result, None);
     harness.unseen_by_peers = false;
     let peers = Rejoin::Peers;

@@ -209,7 +209,7 @@ fn driver(
     let ledger = file.load(&member_host.name).unwrap();
     // The switch is the readiness that a load balancer would see. It starts as the ledger recorded
     // it.
-    let switch = if ledger.ready {
+    let switch = if ledger.rotation.ready {
         ReadinessSwitch::new(ReadinessState::Ready, "as before this daemon started")
     } else {
         ReadinessSwitch::new(ReadinessState::Drained, "the node is being updated")

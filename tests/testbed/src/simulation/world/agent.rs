@@ -533,7 +533,7 @@ impl World {
             generation: machine.ledger.newest_generation,
             step: machine.ledger.step(),
             remarks: Remarks {
-                problem: machine.ledger.missing_data.clone(),
+                problem: machine.ledger.data.missing_data.clone(),
                 crashes: machine.ledger.crash_count(),
                 recent_crashes: machine.ledger.recent_crashes(member.boot_ms(self.now)),
                 rolls_back_at_exit: machine.ledger.rolls_back_at_exit(),

@@ -140,7 +140,7 @@ impl World {
                 back_up_data: true,
                 rollback_target,
                 ..
-            } if member.agent.disk.swapped && !has_copy(rollback_target.digest) => {
+            } if member.agent.disk.binaries.swapped && !has_copy(rollback_target.digest) => {
                 Err("the release is started on data of which there is no copy".to_owned())
             }
             _ => Ok(()),

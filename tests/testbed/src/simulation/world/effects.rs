@@ -82,7 +82,7 @@ impl World {
             )
             || disk.recovery.is_some()
             // Such a node does not serve, however healthy its database is.
-            || disk.missing_data.is_some()
+            || disk.data.missing_data.is_some()
         {
             return;
         }

@@ -68,7 +68,7 @@ impl World {
     pub fn relies_on_peers(&self, id: MemberId) -> bool {
         let machine = self.member(id).agent.machine.as_ref();
         let work = machine.and_then(|machine| machine.ledger.work.as_ref());
-        work.is_some_and(|work| work.rejoin == Some(Rejoin::Peers))
+        work.is_some_and(|work| work.peers.rejoin == Some(Rejoin::Peers))
     }
 
     /// Called when a host accepts its peers' reports. Checks that they saw its database after it

@@ -117,7 +117,7 @@ impl ReplicaSet {
                     .disk
                     .work
                     .as_ref()
-                    .is_some_and(|it| it.rejoin.is_none());
+                    .is_some_and(|it| it.peers.rejoin.is_none());
             if let Some(process) = &mut member.host.model.running {
                 if is_busy && !process.is_busy && !is_awaited {
                     member.host.disturbed.insert(process.digest);

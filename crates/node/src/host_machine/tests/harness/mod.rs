@@ -431,7 +431,7 @@ impl Harness {
         } = &observation.report
         {
             let ledger = &self.host.ledger;
-            let may_lack_data = ledger.missing_data.is_some() || ledger.is_unverified;
+            let may_lack_data = ledger.data.missing_data.is_some() || ledger.data.is_unverified;
             assert!(
                 self.ready || *is_committed || may_lack_data,
                 "the node must be ready before an uncommitted result is reported"

@@ -1,0 +1,81 @@
+//! Counts consecutive good or bad health probes. The verification of an update needs several good
+//! probes in a row, and the soak and the grace period measure how long a streak has lasted.
+//!
+//! A probe is good if the database is healthy. Once an update has restarted the database, it must also
+//! run the update's target binary and report that binary's version.
+
+use aegis_updates_model::plans::spec::Binary;
+
+use super::input::HealthProbe;
+
+/// The current unbroken run of probes with the same verdict. `since_ms` is the time of its first probe.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum HealthStreak {
+    /// No probe has read the health of the current process, or the latest one was refused access.
+    #[default]
+    Unknown,
+    Good {
+        since_ms: u64,
+        probes: u32,
+    },
+    Bad {
+        since_ms: u64,
+        /// How many of the latest probes in a row were bad only because of the reported version.
+        wrong_versions: u32,
+    },
+}
+
+impl HealthStreak {
+    /// Returns the streak that includes `probe`. `target` is the binary that must be running, if any.
+    pub(super) fn after(self, probe: &HealthProbe, target: Option<&Binary>) -> Self {
+        if probe.is_access_refused {
+            return Self::Unknown;
+        }
+        let database = &probe.database;
+        if target.map_or(database.healthy, |target| probe.serves(target)) {
+            return Self::Good {
+                since_ms: self.healthy_since_ms().unwrap_or(probe.at_ms),
+                probes: self.good_probes().saturating_add(1),
+            };
+        }
+        // If the right binary is running and healthy, the mismatch must be its version.
+        let is_wrong_version =
+            database.healthy && target.is_some_and(|target| database.digest == Some(target.digest));
+        Self::Bad {
+            since_ms: self.unhealthy_since_ms().unwrap_or(probe.at_ms),
+            wrong_versions: if is_wrong_version {
+                self.wrong_versions().saturating_add(1)
+            } else {
+                0
+            },
+        }
+    }
+
+    pub const fn good_probes(self) -> u32 {
+        match self {
+            Self::Good { probes, .. } => probes,
+            Self::Unknown | Self::Bad { .. } => 0,
+        }
+    }
+
+    pub const fn wrong_versions(self) -> u32 {
+        match self {
+            Self::Bad { wrong_versions, .. } => wrong_versions,
+            Self::Unknown | Self::Good { .. } => 0,
+        }
+    }
+
+    pub const fn healthy_since_ms(self) -> Option<u64> {
+        match self {
+            Self::Good { since_ms, .. } => Some(since_ms),
+            Self::Unknown | Self::Bad { .. } => None,
+        }
+    }
+
+    pub const fn unhealthy_since_ms(self) -> Option<u64> {
+        match self {
+            Self::Bad { since_ms, .. } => Some(since_ms),
+            Self::Unknown | Self::Good { .. } => None,
+        }
+    }
+}
