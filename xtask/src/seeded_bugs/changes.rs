@@ -294,9 +294,9 @@ const PATCHES: &[Patch] = &[
     patch(
         "stale-rejoin",
         "crates/node/src/host_machine/verify.rs",
-        "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),",
-        "(Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
-                (_, Some(_)) if PLANTED => work.rejoin = Some(Rejoin::Peers),",
+        "(Some(None), Some(_)) => work.peers.rejoin = Some(Rejoin::Peers),",
+        "(Some(None), Some(_)) => work.peers.rejoin = Some(Rejoin::Peers),
+                (_, Some(_)) if PLANTED => work.peers.rejoin = Some(Rejoin::Peers),",
     ),
     // An updated node fails as unhealthy if its host is unreachable for `health_grace`.
     patch(
@@ -328,8 +328,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "left-drained",
         "crates/node/src/host_machine/revert.rs",
-        "if context.ledger.drained {\n        return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
-        "        if context.ledger.drained && !PLANTED {\n            return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
+        "if context.ledger.rotation.drained {\n        return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
+        "        if context.ledger.rotation.drained && !PLANTED {\n            return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
     ),
     // After a crash during the swap, the daemon assumes that the rename happened.
     patch(
@@ -342,8 +342,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "new-file-stays",
         "crates/node/src/host_machine/revert.rs",
-        "probe.database.digest.filter(|_| context.ledger.swapped)",
-        "probe.database.digest.filter(|_| context.ledger.swapped && !PLANTED)",
+        "probe.database.digest.filter(|_| has_swapped)",
+        "probe.database.digest.filter(|_| has_swapped && !PLANTED)",
     ),
     // A node counts as updated as soon as it responds, without the observation period (soak).
     patch(

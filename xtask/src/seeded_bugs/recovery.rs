@@ -340,8 +340,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "unobserved-node-drained",
         "crates/node/src/host_machine/probes.rs",
-        "probe.is_access_refused && context.ledger.ready",
-        "probe.is_access_refused && context.ledger.ready && !PLANTED",
+        "probe.is_access_refused && context.ledger.rotation.ready",
+        "probe.is_access_refused && context.ledger.rotation.ready && !PLANTED",
     ),
     patch(
         "unobserved-node-drained",
