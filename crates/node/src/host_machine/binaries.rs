@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::Goal;
-use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::spec::Binary;
 use serde::{Deserialize, Serialize};
@@ -13,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::context::StepContext;
 use super::data_checks;
 use super::input::HealthProbe;
-use super::ledger::{Ledger, Phase};
+use super::ledger::{Ledger, Phase, Work};
 
 /// The ledger's record of the binaries on this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,23 +46,18 @@ impl Ledger {
     /// last ran comes first.
     ///
     /// Once a binary has run, another one is listed only if a plan, a recovery or an operator has
-    /// chosen it. The previous one may not read the data any more (R15).
+    /// chosen it. The previous one may not read the data any more.
     pub fn startable_binaries(&self) -> Vec<Digest> {
         let mut known = self.known_binaries();
-        if let Some(last) = self.expected.digest.filter(|_| !known.is_empty()) {
-            let work = self.work.as_ref();
-            let target = work.and_then(|it| it.intent.goal.target_binary());
-            let installed = self
-                .expected
-                .installed
-                .filter(|it| self.binaries.external != Some(*it));
-            let chosen = [
-                target.map(|it| it.digest),
-                installed,
-                self.binaries.accepted,
-            ];
-            known.retain(|it| *it != last && chosen.contains(&Some(*it)));
-            known.insert(0, last);
+        if let Some(last_run) = self.expected.digest
+            && !known.is_empty()
+        {
+            let target = self.work.as_ref().and_then(Work::target_digest);
+            let installed = self.expected.installed;
+            let installed_by_host = installed.filter(|_| installed != self.binaries.external);
+            let chosen = [target, installed_by_host, self.binaries.accepted];
+            known.retain(|it| *it != last_run && chosen.contains(&Some(*it)));
+            known.insert(0, last_run);
         }
         known
     }
@@ -71,16 +65,8 @@ impl Ledger {
     /// Returns the binaries that have run here or that a plan has verified. It omits the rollback
     /// target of an irreversible update, which could corrupt the migrated data.
     fn known_binaries(&self) -> Vec<Digest> {
-        let last_good_digest = self
-            .binaries
-            .last_good
-            .as_ref()
-            .map(|last_good_digest| last_good_digest.digest);
-        let goal = self.work.as_ref().map(|work| &work.intent.goal);
-        let target_digest = goal
-            .and_then(Goal::target_binary)
-            .map(|binary| binary.digest);
-        let rollback_digest = goal.and_then(|goal| match goal {
+        let work = self.work.as_ref();
+        let rollback_target = work.and_then(|work| match &work.intent.goal {
             Goal::Update {
                 rollback_target,
                 irreversible: false,
@@ -88,24 +74,20 @@ impl Ledger {
             } => Some(rollback_target.digest),
             _ => None,
         });
-        let mut allowed = Vec::new();
-        for digest in [
-            last_good_digest,
-            target_digest,
-            rollback_digest,
-            self.work
-                .as_ref()
-                .and_then(|work| work.restart.working_binary),
+        let candidates = [
+            self.binaries.last_good.as_ref().map(|it| it.digest),
+            work.and_then(Work::target_digest),
+            rollback_target,
+            work.and_then(|work| work.restart.working_binary),
             self.binaries.accepted,
-        ]
-        .into_iter()
-        .flatten()
-        {
-            if !allowed.contains(&digest) {
-                allowed.push(digest);
+        ];
+        let mut known = Vec::new();
+        for digest in candidates.into_iter().flatten() {
+            if !known.contains(&digest) {
+                known.push(digest);
             }
         }
-        allowed
+        known
     }
 
     /// Returns the binaries that must not be pruned from this host.
@@ -131,46 +113,45 @@ impl Ledger {
 /// Records a healthy binary as the last good one. A binary that is still being verified or has
 /// failed is excluded, because recovery could otherwise restore a bad release.
 pub(super) fn record_good_binary(context: &mut StepContext, probe: &HealthProbe) {
-    let is_unverified = context.work().is_some_and(|work| match &work.phase {
-        Phase::At(step) => *step != Step::Staging,
-        Phase::Answered { answer, .. } => {
-            // Only the binary that failed is excluded, not one that an operator installed
-            // instead.
-            let target_digest = work.intent.goal.target_binary().map(|binary| binary.digest);
-            matches!(answer, IntentResult::Failed { .. })
-                && work.past_commit_point
-                && target_digest == probe.database.digest
-        }
-        Phase::Accepted | Phase::Reverting(_) => false,
+    let Some(binary) = probe.healthy_binary() else {
+        return;
+    };
+    let is_excluded = context.work().is_some_and(|work| {
+        is_unproven(work, binary.digest) || is_irreversibly_replaced(work, probe)
     });
-    // The old process ignored the stop during an irreversible update. The next start runs the
-    // new binary, so the old one must not become a recovery target again.
-    let is_replaced = context.work().is_some_and(|work| match &work.intent.goal {
+    if is_excluded || data_checks::is_comparison_due(context) {
+        return;
+    }
+    let binaries = &mut context.ledger.binaries;
+    if binaries.last_good.as_ref() != Some(&binary) {
+        // If this binary was waiting for a database restore, being healthy ends that wait.
+        binaries.awaiting_restore.take_if(|it| *it == binary.digest);
+        binaries.last_good = Some(binary);
+    }
+}
+
+/// Whether `work` is still changing the node, or has failed with the `running` binary. A binary that
+/// an operator installed after the failure is not affected.
+fn is_unproven(work: &Work, running: Digest) -> bool {
+    let is_in_progress = matches!(work.phase, Phase::At(step) if step != Step::Staging);
+    let has_failed = work.has_failed_after_commit_point() && work.target_digest() == Some(running);
+    is_in_progress || has_failed
+}
+
+/// Whether the old process has ignored the stop of an irreversible update. The next start runs the
+/// new binary, so the old one must not become a recovery target again.
+fn is_irreversibly_replaced(work: &Work, probe: &HealthProbe) -> bool {
+    let is_irreversible = matches!(
+        work.intent.goal,
         Goal::Update {
-            target,
             irreversible: true,
             ..
-        } => {
-            let observed = &probe.database;
-            observed.installed == Some(target.digest) && observed.digest != observed.installed
         }
-        _ => false,
-    });
-    let previous_good = context.ledger.binaries.last_good.as_ref();
-    if let Some(binary) = probe.healthy_binary()
-        && !is_unverified
-        && !data_checks::is_comparison_due(context)
-        && !is_replaced
-        && previous_good != Some(&binary)
-    {
-        // If this binary was waiting for a database restore, being healthy ends that wait.
-        context
-            .ledger
-            .binaries
-            .awaiting_restore
-            .take_if(|digest| *digest == binary.digest);
-        context.ledger.binaries.last_good = Some(binary);
-    }
+    );
+    let observed = &probe.database;
+    is_irreversible
+        && observed.installed == work.target_digest()
+        && observed.digest != observed.installed
 }
 
 /// Makes an irreversible release the last good binary as soon as it is installed, even if it is

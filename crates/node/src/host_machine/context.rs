@@ -15,8 +15,8 @@ use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use super::part::{Progress, SwapPart};
 use super::{
-    data_checks, data_loss, drain, exit_rollback, isolation, permits, probes, reports, restore,
-    revert, statements, work,
+    data_checks, data_loss, drain, effect_results, exit_rollback, isolation, permits, probes,
+    reports, restore, revert, statements, work,
 };
 
 /// The maximum number of transitions in one call. It exceeds what any work needs, and keeps an
@@ -40,7 +40,7 @@ pub(super) enum Flow {
 
 /// Implements `advance`. Puts `Action::Persist` first if the ledger changed.
 pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
-    let mut before = host.ledger.clone();
+    let before = host.ledger.clone();
     let mut context = StepContext {
         ledger: &mut host.ledger,
         memory: &mut host.memory,
@@ -63,16 +63,23 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
         reports::send_reports(&mut context);
     }
     let mut actions = context.actions;
-    // Removing acknowledged reports needs no fsync. After a crash, the log acknowledges them again.
-    // A loss is the exception, because a host that rejoins would report it a second time.
-    let acknowledged = before.outbox.strip_suffix(host.ledger.outbox.as_slice());
-    if acknowledged.is_some_and(|it| !it.iter().any(reports::is_loss)) {
-        before.outbox.clone_from(&host.ledger.outbox);
-    }
-    if host.ledger != before {
+    if must_persist(before, &host.ledger) {
         actions.insert(0, Action::Persist);
     }
     actions
+}
+
+/// Whether the ledger has changed in a way that must survive a crash.
+///
+/// Removing acknowledged reports is no such change, because the log would acknowledge them again. A
+/// loss of data is the exception, because a host that rejoins would report it a second time.
+fn must_persist(mut before: Ledger, after: &Ledger) -> bool {
+    if let Some(acknowledged) = before.outbox.strip_suffix(after.outbox.as_slice())
+        && !acknowledged.iter().any(reports::is_loss)
+    {
+        before.outbox.clone_from(&after.outbox);
+    }
+    before != *after
 }
 
 impl StepContext<'_> {
@@ -170,7 +177,7 @@ impl StepContext<'_> {
             return;
         };
         self.memory.changed_ms = self.now.ms;
-        probes::record_effect_result(self, &in_flight.effect, &done.result);
+        effect_results::record(self, &in_flight.effect, &done.result);
         exit_rollback::record_result(self, &in_flight.effect, &done.result);
         match in_flight.owner {
             EffectOwner::Work => work::handle_work_result(self, &in_flight.effect, done.result),

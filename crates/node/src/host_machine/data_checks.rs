@@ -33,7 +33,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, Failure, FailureKind};
 use super::ledger::Work;
-use super::{exits, fence, reports, work};
+use super::{exits, failure, fence, reports};
 
 const RETRY_PAUSE: Millis = Millis(500);
 /// How often a rehearsal or a `Protect` is tried if its failure may pass.
@@ -89,15 +89,17 @@ pub struct DataOutcome {
 }
 
 impl DataOutcome {
-    /// Marks the findings that are evidence of a risk. The cluster decides whether the plan pauses.
+    /// Converts the findings of a rehearsal, and marks those that an operator should review as a risk.
+    /// The cluster decides whether the plan pauses for them.
     ///
     /// `is_timing_valid` is false if other work on the machine may have slowed the rehearsal down.
     pub fn from_rehearsal(findings: &[Finding], is_timing_valid: bool) -> Self {
-        // A binary that fails on its own data says nothing about the release that repairs the node.
         let is_old_broken = findings.contains(&Finding::ValuesNotCompared);
         let mut outcome = Self::from_findings(findings);
         for (finding, note) in findings.iter().zip(&mut outcome.notes) {
             let risk = match finding {
+                // An empty list means that the old binary did not start. If it fails on its own data
+                // too, that says nothing about the release.
                 Finding::RollbackWouldLose(losses) if losses.is_empty() && is_old_broken => {
                     continue;
                 }
@@ -172,7 +174,8 @@ pub struct Protection {
     pub stays_down: bool,
     /// Clients are shut out or replicated writes are stored, until a `Replay`.
     pub holds_writes: bool,
-    /// See `Records::may_step_aside`.
+    /// The last verified binary is rolled back to its own files. If it fails to start, the host may
+    /// try again without its firewall rules. See `fence`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub may_step_aside: bool,
 }
@@ -199,7 +202,7 @@ pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
             context.retry_after(RETRY_PAUSE)
         }
         Some(failure) => {
-            work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
+            failure::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
         }
         None => context.run_for_work(Effect::Data(DataEffect::Rehearse(task))),
     })
@@ -216,25 +219,29 @@ pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flo
 /// if the daemon crashes during the effect.
 pub(super) fn begin_protection(context: &mut StepContext, task: DataTask) -> Effect {
     context.set_ready(false);
-    (
-        context.ledger.data.holds_writes,
-        context.ledger.data.is_unverified,
-    ) = (true, true);
+    context.ledger.data.holds_writes = true;
+    context.ledger.data.is_unverified = true;
     Effect::Data(DataEffect::Protect(task))
 }
 
-/// Retries a `Protect` whose failure may pass. A healthy database soon returns to rotation instead,
-/// but one that does not serve has nothing better to do until the deadline.
+/// Retries a `Protect` whose failure may be temporary. Returns `None` if there is no such failure, or
+/// no attempt is left.
+///
+/// A healthy database gets `ATTEMPTS_MAX` attempts, so that it soon returns to rotation. One that could
+/// not serve anyway is retried until the verify timeout.
 pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let failure = work.progress.failure.as_ref()?;
-    let probe = context.memory.probe.as_ref();
-    let could_serve = probe.is_some_and(|probe| probe.database.healthy)
-        && context.ledger.data.missing_data.is_none();
-    let has_time = work.progress.failed_attempts < ATTEMPTS_MAX
-        || !could_serve && context.elapsed(work.since_ms) < work.intent.deadlines.verify.0;
     let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
-    (context.ledger.data.is_unverified && may_pass && has_time)
-        .then(|| context.retry_after(RETRY_PAUSE))
+    let has_begun = context.ledger.data.is_unverified;
+    if !has_begun || !may_pass {
+        return None;
+    }
+    let probe = context.memory.probe.as_ref();
+    let is_healthy = probe.is_some_and(|probe| probe.database.healthy);
+    let could_serve = is_healthy && context.ledger.data.missing_data.is_none();
+    let has_attempts = work.progress.failed_attempts < ATTEMPTS_MAX;
+    let has_time = context.elapsed(work.since_ms) < work.intent.deadlines.verify.0;
+    (has_attempts || (has_time && !could_serve)).then(|| context.retry_after(RETRY_PAUSE))
 }
 
 /// Keeps the node out of rotation until it is verified, because the database is about to be started
@@ -265,22 +272,32 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
     let Some(failure) = &work.progress.failure else {
         return Some(context.run_for_work(Effect::Data(effect)));
     };
-    // Missing data fails the node at once. Any other failure is retried until the deadline, and at
-    // least once, because a single attempt can outlast that.
     let deadlines = &work.intent.deadlines;
-    let is_late =
-        |limit_ms| work.progress.failed_attempts > 1 && context.elapsed(work.since_ms) >= limit_ms;
-    let (class, is_final) = match (effect, failure.kind) {
-        (DataEffect::Compare, FailureKind::Permanent) => (Class::HealthGateFailed, true),
-        (DataEffect::Compare, _) => (Class::RejoinFailed, is_late(deadlines.verify.0)),
-        (_, FailureKind::Permanent) => (Class::LauncherActivationFailed, true),
-        _ => (
-            Class::RejoinFailed,
-            is_late(deadlines.verify.0.saturating_add(deadlines.backup.0)),
-        ),
+    let is_comparison = effect == DataEffect::Compare;
+    if failure.kind == FailureKind::Permanent {
+        // Data is missing, or one of the start's own commands has failed.
+        let class = if is_comparison {
+            Class::HealthGateFailed
+        } else {
+            Class::LauncherActivationFailed
+        };
+        return Some(failure::fail_with_effect_error(
+            context,
+            Step::Verifying,
+            class,
+            failure,
+        ));
+    }
+    // Any other failure is retried until the deadline, and at least once, because a single attempt can
+    // outlast that. It does not blame the release.
+    let limit_ms = if is_comparison {
+        deadlines.verify.0
+    } else {
+        deadlines.verify.0.saturating_add(deadlines.backup.0)
     };
-    Some(if is_final {
-        work::fail_with_effect_error(context, Step::Verifying, class, failure)
+    let is_late = work.progress.failed_attempts > 1 && context.elapsed(work.since_ms) >= limit_ms;
+    Some(if is_late {
+        failure::fail_with_effect_error(context, Step::Verifying, Class::RejoinFailed, failure)
     } else {
         context.retry_after(RETRY_PAUSE)
     })
@@ -301,7 +318,8 @@ pub(super) fn due_effect(context: &StepContext) -> Option<DataEffect> {
 
 /// Records why a comparison failed, for `status`.
 pub(super) fn comparison_failed(context: &mut StepContext, failure: &Failure) {
-    let is_in_progress = context.work().is_some_and(|work| !work.is_answered());
+    // Unfinished work retries any other failure, and reports it if it lasts.
+    let is_in_progress = context.ledger.has_unfinished_work();
     if failure.kind == FailureKind::Permanent || !is_in_progress {
         context.ledger.data.missing_data = Some(failure.detail.clone());
     }
@@ -352,10 +370,8 @@ pub(super) fn data_effect_done(
             }
         }
         DataEffect::Compare => {
-            (
-                context.ledger.data.missing_data,
-                context.ledger.data.is_unverified,
-            ) = (None, false);
+            context.ledger.data.missing_data = None;
+            context.ledger.data.is_unverified = false;
             // Only a `Replay` keeps the next comparison from reporting these losses again.
             context.ledger.data.holds_writes |= has_lost;
             context.update_work(|work| {
@@ -368,61 +384,55 @@ pub(super) fn data_effect_done(
     }
 }
 
-/// Builds the task for this work. Returns `None` if the intent has no data checks.
+/// Describes the work to the data checks. Returns `None` if the intent has none.
 fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
-    let (intent, applied) = (&work.intent, context.memory.applied.as_ref());
-    let (target, is_rollback, is_irreversible, rollback_target) = match &intent.goal {
-        // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
-        // restart.
-        Goal::Stage { target, url, .. } => {
-            let is_irreversible =
-                url.is_some() && applied.is_some_and(|it| it.is_plan_irreversible);
-            (
-                target,
-                url.is_none() && !intent.restart,
-                is_irreversible,
-                None,
-            )
-        }
-        Goal::Update {
-            target,
-            rollback_target,
-            is_rollback_plan,
-            irreversible,
-            ..
-        } => (
-            target,
-            *is_rollback_plan,
-            *irreversible,
-            Some(rollback_target.digest),
-        ),
-        Goal::Rollback { target, .. } => (target, true, false, None),
+    let intent = &work.intent;
+    let policy = intent.checked_policy()?.clone();
+    let target = match &intent.goal {
+        Goal::Stage { target, .. }
+        | Goal::Update { target, .. }
+        | Goal::Rollback { target, .. } => target,
         Goal::Drain | Goal::Revert => return None,
     };
-    let running = context
-        .memory
-        .probe
-        .as_ref()
-        .and_then(|it| it.database.version.as_ref());
-    let current = running.or(context
-        .ledger
-        .binaries
-        .last_good
-        .as_ref()
-        .map(|it| &it.version));
+    let is_download = matches!(intent.goal, Goal::Stage { url: Some(_), .. });
+    let is_rollback = match intent.goal {
+        // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
+        // restart.
+        Goal::Stage { .. } => !is_download && !intent.restart,
+        _ => work.is_rollback(),
+    };
+    let applied = context.memory.applied.as_ref();
+    let is_irreversible = match intent.goal {
+        Goal::Update { irreversible, .. } => irreversible,
+        _ => is_download && applied.is_some_and(|it| it.is_plan_irreversible),
+    };
+    let rollback_target = match &intent.goal {
+        Goal::Update {
+            rollback_target, ..
+        } => Some(rollback_target.digest),
+        _ => None,
+    };
+    let is_older = current_version(context).is_some_and(|it| is_below(&target.version, it));
     Some(DataTask {
         generation: intent.generation,
         target: target.digest,
-        version: matches!(intent.goal, Goal::Stage { url: Some(_), .. })
-            .then(|| target.version.clone()),
+        version: is_download.then(|| target.version.clone()),
         is_rollback,
-        is_downgrade: !is_rollback && current.is_some_and(|it| is_below(&target.version, it)),
+        is_downgrade: is_older && !is_rollback,
         is_irreversible,
         rollback_target,
-        policy: intent.checked_policy()?.clone(),
+        policy,
         start_timeout: intent.deadlines.verify,
         stop_timeout: intent.deadlines.stop,
     })
+}
+
+/// Returns the version that the database reports, or else that of the last good binary.
+fn current_version<'a>(context: &'a StepContext) -> Option<&'a str> {
+    let probe = context.memory.probe.as_ref();
+    let running = probe.and_then(|probe| probe.database.version.as_deref());
+    let last_good = context.ledger.binaries.last_good.as_ref();
+    running.or(last_good.map(|binary| binary.version.as_str()))
 }
 
 #[cfg(test)]

@@ -2,9 +2,11 @@
 //! and `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
 //!
 //! These steps precede the swap, so a failure returns the node to rotation unchanged (a revert). A
-//! database that is down is neither drained nor flushed.
+//! database that is down is neither drained nor flushed. Each step consists of parts (see `part`).
 //!
-//! Each step consists of parts (see `part`).
+//! An *export* saves what the database holds only in memory, such as its secrets, so that the next
+//! process can import it. An update leaves that to the data checks (`data_checks`). An operator's
+//! drain, which usually precedes a reboot, and the restore of a database backup export here.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
@@ -25,7 +27,7 @@ use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
 use super::part::{DrainPart, FilesPart, FlushPart};
 use super::work::answer_if_satisfied;
-use super::{data_checks, probes, reports, revert, work};
+use super::{data_checks, failure, probes, reports, revert, work};
 use crate::data::procedure::RebootNote;
 
 /// Takes the node out of rotation: fails readiness, waits up to `drain_grace`
@@ -83,13 +85,13 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
     }
 }
 
-/// Whether the secrets are exported during the drain, because no `Protect` precedes the stop.
+/// Whether the export is a part of the drain, because no data checks precede the stop.
 fn exports_in_drain(work: &Work) -> bool {
     work.intent.goal == Goal::Drain || work.intent.backup_to_restore.is_some()
 }
 
-/// Reports what a reboot keeps and loses. The node then needs a `Compare`, which imports the export
-/// before clients return, and a `Replay` if a listener stores its peers' writes.
+/// Reports what a reboot keeps and loses. Before clients return, the data checks must then import the
+/// export, and replay any writes from peers that were stored in the meantime.
 pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
     context.ledger.data.is_unverified = true;
     context.ledger.data.holds_writes |= outcome.protection.holds_writes;
@@ -100,6 +102,7 @@ pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
 
 /// Reports the failure, because the drain of an unhealthy database continues without its export.
 pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
+    // A refusal fails the work, which reports it.
     if failure.is_refusal {
         return;
     }
@@ -114,15 +117,19 @@ pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
     );
 }
 
-/// Reports a loss that no checked restart has caused, unless the drain or restore in progress has accepted it.
+/// Reports data that a restart outside an update has lost. If the operator has accepted that loss for
+/// the drain or restore in progress, it is only a note, which needs no acknowledgement.
 pub(super) fn report_unless_accepted(context: &mut StepContext, lost: LostData) {
-    let work = context
-        .work()
-        .filter(|work| exports_in_drain(work) && !work.is_answered());
-    let policy = work.and_then(|work| work.intent.data_policy.as_ref());
-    let report = match policy.is_some_and(|policy| policy.accepts(&lost.model)) {
-        true => Report::data(vec![NodeFinding::notice(&lost)], false),
-        false => Report::Noticed(Notice::DataLost(lost)),
+    let is_accepted = context.work().is_some_and(|work| {
+        let policy = work.intent.data_policy.as_ref();
+        exports_in_drain(work)
+            && !work.is_answered()
+            && policy.is_some_and(|it| it.accepts(&lost.model))
+    });
+    let report = if is_accepted {
+        Report::data(vec![NodeFinding::notice(&lost)], false)
+    } else {
+        Report::Noticed(Notice::DataLost(lost))
     };
     reports::report(context, report);
 }
@@ -155,7 +162,12 @@ fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failur
     }
     // A database that hangs still holds the data that its stop would lose.
     if failure.is_refusal && DrainPart::from(work.progress.part) == DrainPart::Export {
-        return work::fail_with_effect_error(context, Step::Draining, Class::DrainFailed, failure);
+        return failure::fail_with_effect_error(
+            context,
+            Step::Draining,
+            Class::DrainFailed,
+            failure,
+        );
     }
     handle_tolerable_failure(context, work, failure, Step::Draining, Class::DrainFailed)
 }
@@ -177,13 +189,13 @@ fn handle_tolerable_failure(
     };
     let may_still_lead = failure.is_refusal && probe.responds();
     if may_still_lead {
-        return work::fail_with_effect_error(context, step, class, failure);
+        return failure::fail_with_effect_error(context, step, class, failure);
     }
     let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
     if is_rollback || !probe.database.healthy {
         return context.next_part();
     }
-    work::fail_with_effect_error(context, step, class, failure)
+    failure::fail_with_effect_error(context, step, class, failure)
 }
 
 /// Flushes the database, then moves on to `BackingUp`.
@@ -235,9 +247,9 @@ pub(super) fn prepare_files(
     work: &Work,
     probe: &HealthProbe,
 ) -> Option<Flow> {
-    let target_digest = work.intent.goal.target_binary()?.digest;
+    let target_digest = work.target_digest()?;
     if let Some(failure) = &work.progress.failure {
-        return Some(work::fail_with_effect_error(
+        return Some(failure::fail_with_effect_error(
             context,
             Step::BackingUp,
             Class::ApplyFailed,
@@ -304,18 +316,20 @@ pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Opt
         .map(|answer| revert::revert_and_answer(context, answer))
 }
 
-/// Returns the grant if the database leads again and requires a handover. It may have been down
-/// during the drain, or have been promoted since. The next grant repeats the drain.
+/// Reverts if the database is the primary of its replication group and must hand that role over before
+/// it stops. It may have been down during the drain, or have been promoted since. The leader then
+/// assigns the work again, which repeats the drain. Returns `None` if the swap may proceed.
 pub(super) fn revert_if_leading(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let replication = context.memory.probe.as_ref()?.replication.as_ref()?;
-    if work.intent.hard_fork
-        || !replication.is_leader
-        || replication.group.handover.as_ref()?.is_alone
-    {
+    let probe = context.memory.probe.as_ref()?;
+    let replication = probe.replication.as_ref()?;
+    let handover = replication.group.handover.as_ref()?;
+    // A hard fork stops every member, so there is no successor either.
+    let has_no_successor = work.intent.hard_fork || handover.is_alone;
+    if has_no_successor || !replication.is_leader {
         return None;
     }
     // An older probe may precede the handover.
-    if context.memory.probe.as_ref()?.at_ms < work.since_ms {
+    if probe.at_ms < work.since_ms {
         context.request_probe();
         return Some(Flow::Wait);
     }

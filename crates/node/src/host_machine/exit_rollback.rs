@@ -1,11 +1,22 @@
-//! Rolls a failed node back when its process next exits, if only data in that process's memory has
-//! blocked the automatic rollback (R23 in `docs/internals/invariants.md`).
+//! Rolls a failed node back when its database process next exits.
+//!
+//! The data checks refuse an automatic rollback if stopping the process would lose data that it holds
+//! only in memory. The host never stops such a process. But once it has exited, that data is gone
+//! anyway, and the rollback can proceed.
 //!
 //! A process manager restarts a database faster than a probe notices the exit, and clients would fill
-//! the new process's memory again. The host therefore takes the start lock while the process still runs.
-//! It never stops that process (R1). If the rollback cannot proceed after the exit, the host starts the
-//! failed release again, as the manager would have. A daemon that exits releases the lock, and the next
-//! one takes it again.
+//! the new process's memory again. The host therefore takes the *start lock* while the process still
+//! runs: it removes the installed binary's execute permission. A daemon that exits releases the lock,
+//! and the next one takes it again.
+//!
+//! ```text
+//! Locking -> Locked -- exit, restore the target --> Verifying -- it responds --> done
+//!              |  |                                     | no response
+//!              |  +-- the target does not start --> Reinstalling (the failed release) --> done
+//!              +-- refused or superseded --> Resuming (the failed release) -> Unlocking --> done
+//! ```
+//!
+//! The leader takes no part in this. `restore` replaces the binary and starts the database.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
@@ -21,9 +32,12 @@ use super::{data_checks, restore, revert, swap};
 /// How often the rollback is tried after one exit, if its data checks cannot run.
 const ATTEMPTS_MAX: u32 = 3;
 
+/// A refused rollback that waits for the process to exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollbackAtExit {
+    /// The release that has failed.
     failed: Digest,
+    /// The binary to roll back to.
     target: Digest,
     stage: Stage,
 }
@@ -54,19 +68,14 @@ impl Ledger {
     /// Whether a start lock serves only that rollback. The installed binary then matches the data, so
     /// the lock may be released while no daemon runs.
     pub fn locks_only_for_exit(&self) -> bool {
-        let is_changing = self.binaries.swapped || self.is_restarting() || self.is_restoring();
+        let is_changing = self.binaries.swapped || self.is_committed() || self.is_restoring();
         self.rollback_at_exit.is_some() && !is_changing
-    }
-
-    fn is_restarting(&self) -> bool {
-        let work = self.work.as_ref();
-        work.is_some_and(|it| it.past_commit_point && !it.is_answered())
     }
 }
 
 impl Host {
-    /// Whether the node is unhealthy or awaits its rollback. The host then keeps the export of the
-    /// secrets and watches for crashes, even after the plan has ended.
+    /// Whether the node is unhealthy or awaits its rollback. The host then watches for crashes and keeps
+    /// the secrets that it has exported from the database's memory, even after the plan has ended.
     pub fn is_failing(&self) -> bool {
         let probe = self.memory.probe.as_ref();
         probe.is_none_or(|it| !it.database.healthy) || self.ledger.rollback_at_exit.is_some()
@@ -75,8 +84,7 @@ impl Host {
 
 /// Takes the lock again, because the previous daemon may have released it. The verify timeout starts over.
 pub(super) fn handle_daemon_start(context: &mut StepContext) {
-    let stage = context.ledger.rollback_at_exit.map(|it| it.stage);
-    if matches!(stage, Some(Stage::Verifying { .. })) {
+    if matches!(stage(context), Some(Stage::Verifying { .. })) {
         let since_ms = context.now.ms;
         enter(context, Stage::Verifying { since_ms });
     }
@@ -90,34 +98,34 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let pending = context.ledger.rollback_at_exit?;
     let probe = context.memory.probe.clone()?;
     let installed = probe.database.installed?;
-    let is_retry_due = context.now.ms >= context.memory.recovery.retry_at_ms;
     if must_reinstall(context, &probe, pending) {
-        return is_retry_due.then(|| reinstall(context, &probe, pending.failed));
+        return is_retry_due(context).then(|| reinstall(context, &probe, pending.failed));
     }
-    if matches!(pending.stage, Stage::Verifying { .. })
-        && awaits_response(context, &probe, pending.target)
-    {
+    if awaits_response(context, &probe, pending) {
         return None;
     }
     if installed != pending.failed && pending.stage != Stage::Unlocking {
-        // A file that an operator has overwritten keeps its mode, and so the lock.
-        if context.ledger.binaries.external == Some(installed) {
-            return Some(enter(context, Stage::Unlocking));
-        }
-        // The rollback or plan that has installed the binary is also responsible for its start.
-        context.ledger.rollback_at_exit = None;
-        return None;
+        return end_after_replacement(context, installed);
     }
     if context.ledger.rolls_back_at_exit() && is_superseded(context) {
         return Some(enter(context, Stage::Resuming));
     }
+    drive_stage(context, &probe, pending)
+}
+
+/// Runs the current stage.
+fn drive_stage(
+    context: &mut StepContext,
+    probe: &HealthProbe,
+    pending: RollbackAtExit,
+) -> Option<Flow> {
     let has_exited = probe.is_down() && !probe.manager.stopped_by_operator;
     match pending.stage {
         Stage::Locking => Some(set_lock(context, true)),
         Stage::Locked { attempts } => {
-            let is_idle = context.work().is_none_or(|work| work.is_answered());
-            (has_exited && is_idle && is_retry_due)
-                .then(|| attempt(context, &probe, pending.target, attempts))
+            let may_begin =
+                has_exited && !context.ledger.has_unfinished_work() && is_retry_due(context);
+            may_begin.then(|| attempt(context, probe, pending.target, attempts))
         }
         // The restore's start has released the lock, unless the files still need it.
         Stage::Verifying { .. } | Stage::Reinstalling => {
@@ -130,39 +138,73 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
             Some(context.run_effect(EffectOwner::Cleanup, start))
         }
         Stage::Resuming => Some(enter(context, Stage::Unlocking)),
-        Stage::Unlocking => is_retry_due.then(|| set_lock(context, false)),
+        Stage::Unlocking => is_retry_due(context).then(|| set_lock(context, false)),
     }
 }
 
-/// Whether the started target has yet to respond, and no plan has taken the node over.
-fn awaits_response(context: &StepContext, probe: &HealthProbe, target: Digest) -> bool {
-    let is_taken_over = is_superseded(context) || context.ledger.is_restarting();
-    probe.database.installed == Some(target) && !probe.responds() && !is_taken_over
+/// Ends the pending rollback, because the failed release is no longer installed.
+fn end_after_replacement(context: &mut StepContext, installed: Digest) -> Option<Flow> {
+    // A file that an operator has overwritten keeps its mode, and so the lock.
+    if context.ledger.binaries.external == Some(installed) {
+        return Some(enter(context, Stage::Unlocking));
+    }
+    // The rollback or plan that has installed the binary is also responsible for its start.
+    context.ledger.rollback_at_exit = None;
+    None
 }
 
-/// Whether the rollback has installed its target, and that has failed to start or to respond in time. The
-/// restore of a whole data directory is never undone, as in `fallback`.
+const fn is_retry_due(context: &StepContext) -> bool {
+    context.now.ms >= context.memory.recovery.retry_at_ms
+}
+
+fn stage(context: &StepContext) -> Option<Stage> {
+    context.ledger.rollback_at_exit.map(|pending| pending.stage)
+}
+
+/// Whether the last restore has ended, successfully or not.
+fn has_restore_ended(context: &StepContext) -> bool {
+    context.ledger.recovery == Some(IsolatedRecovery::Restored)
+}
+
+/// Whether the target is installed and does not respond.
+fn is_target_unresponsive(probe: &HealthProbe, pending: RollbackAtExit) -> bool {
+    probe.database.installed == Some(pending.target) && !probe.responds()
+}
+
+/// Whether the started target has yet to respond, and no plan has taken the node over.
+fn awaits_response(context: &StepContext, probe: &HealthProbe, pending: RollbackAtExit) -> bool {
+    let is_started = matches!(pending.stage, Stage::Verifying { .. });
+    let is_taken_over = is_superseded(context) || context.ledger.is_committed();
+    is_started && is_target_unresponsive(probe, pending) && !is_taken_over
+}
+
+/// Whether the failed release must be installed again, because the target has failed to start or to
+/// respond in time. A release that crashes now and then is better than a database that stays down.
 fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackAtExit) -> bool {
     let ledger = &context.ledger;
-    let is_due = match pending.stage {
+    let has_target_failed = match pending.stage {
+        // The restore has installed the target, and has ended without a process.
         Stage::Locked { attempts } => {
-            attempts > 0
-                && ledger.binaries.swapped
-                && ledger.recovery == Some(IsolatedRecovery::Restored)
+            attempts > 0 && ledger.binaries.swapped && has_restore_ended(context)
         }
         Stage::Verifying { since_ms } => {
-            probe.at_ms.saturating_sub(since_ms) >= revert::deadlines(context).verify.0
-                && !probe.manager.stopped_by_operator
-                && !is_superseded(context)
+            let waited_ms = probe.at_ms.saturating_sub(since_ms);
+            let has_timed_out = waited_ms >= revert::deadlines(context).verify.0;
+            has_timed_out && !probe.manager.stopped_by_operator && !is_superseded(context)
         }
+        // The reinstall was put off, because its data checks could not run.
         Stage::Reinstalling => ledger.recovery.is_none(),
         Stage::Locking | Stage::Resuming | Stage::Unlocking => false,
     };
-    let is_unstarted = probe.database.installed == Some(pending.target) && !probe.responds();
-    let is_idle = context.work().is_none_or(|work| work.is_answered());
-    is_due && is_unstarted && is_idle && ledger.data_copy.is_none()
+    // The restore of a copy of the whole data directory is never undone.
+    let is_reversible = ledger.data_copy.is_none();
+    has_target_failed
+        && is_target_unresponsive(probe, pending)
+        && is_reversible
+        && !ledger.has_unfinished_work()
 }
 
+/// Begins a restore of the failed release.
 fn reinstall(context: &mut StepContext, probe: &HealthProbe, failed: Digest) -> Flow {
     enter(context, Stage::Reinstalling);
     context.ledger.recovery = None;
@@ -171,23 +213,26 @@ fn reinstall(context: &mut StepContext, probe: &HealthProbe, failed: Digest) -> 
 
 /// Whether the running restore brings the failed release back.
 pub(super) fn is_reinstalling(context: &StepContext) -> bool {
-    let pending = context.ledger.rollback_at_exit;
-    pending.is_some_and(|it| it.stage == Stage::Reinstalling)
+    stage(context) == Some(Stage::Reinstalling)
 }
 
-/// Whether an operator has since given the node other work than a rollback, or has disarmed it.
+/// Whether an operator has since given the node other work than a rollback, or has made it
+/// observe-only.
 fn is_superseded(context: &StepContext) -> bool {
     let applied = context.memory.applied.as_ref();
     let has_other_work = context.work().is_some_and(|work| {
         let Intent { goal, restart, .. } = &work.intent;
+        // A rollback stages a saved binary, so it has no URL. Nor has a restart plan.
         let stages_rollback = matches!(goal, Goal::Stage { url: None, .. }) && !restart;
         !(work.is_rollback() || stages_rollback || *goal == Goal::Revert)
     });
     has_other_work || applied.is_some_and(|it| it.observe_only)
 }
 
+/// Begins a restore of the target after the exit. Gives up if an earlier restore was refused or has
+/// failed, or if its data checks could not run `ATTEMPTS_MAX` times.
 fn attempt(context: &mut StepContext, probe: &HealthProbe, target: Digest, attempts: u32) -> Flow {
-    let has_failed = attempts > 0 && context.ledger.recovery == Some(IsolatedRecovery::Restored);
+    let has_failed = attempts > 0 && has_restore_ended(context);
     if has_failed || attempts >= ATTEMPTS_MAX {
         return enter(context, Stage::Resuming);
     }
@@ -208,13 +253,12 @@ fn enter(context: &mut StepContext, stage: Stage) -> Flow {
     Flow::Continue
 }
 
-/// Follows the result of any effect.
+/// Schedules or advances the rollback according to the result of an effect. Runs for every effect.
 pub(super) fn record_result(
     context: &mut StepContext,
     effect: &Effect,
     result: &Result<EffectOutput, Failure>,
 ) {
-    let stage = context.ledger.rollback_at_exit.map(|it| it.stage);
     let next = match (effect, result) {
         (_, Err(failure)) if failure.ends_with_process => return schedule(context),
         (Effect::SetStartLock { is_locked: true }, Ok(_)) => Stage::Locked { attempts: 0 },
@@ -229,7 +273,7 @@ pub(super) fn record_result(
             context.memory.recovery.retry_at_ms = retry_at_ms;
             return;
         }
-        (Effect::Start { .. }, _) if stage == Some(Stage::Resuming) => Stage::Unlocking,
+        (Effect::Start { .. }, _) if stage(context) == Some(Stage::Resuming) => Stage::Unlocking,
         (Effect::Start { .. }, Ok(_)) if is_reversible_attempt(context) => Stage::Verifying {
             since_ms: context.now.ms,
         },
@@ -242,8 +286,7 @@ pub(super) fn record_result(
 /// forgets a data-directory copy once its binary runs, so this must be decided at the start.
 fn is_reversible_attempt(context: &StepContext) -> bool {
     let ledger = &context.ledger;
-    let stage = ledger.rollback_at_exit.map(|it| it.stage);
-    let is_attempt = matches!(stage, Some(Stage::Locked { attempts: 1.. }));
+    let is_attempt = matches!(stage(context), Some(Stage::Locked { attempts: 1.. }));
     is_attempt && ledger.is_restoring() && ledger.data_copy.is_none()
 }
 
@@ -252,6 +295,7 @@ fn schedule(context: &mut StepContext) {
     let Some((work, probe)) = context.work().zip(context.memory.probe.as_ref()) else {
         return;
     };
+    // Only an automatic rollback must keep the writes. An operator can accept their loss instead.
     let Goal::Rollback {
         target,
         is_unhealthy,
@@ -263,8 +307,10 @@ fn schedule(context: &mut StepContext) {
     let has_failed = *is_unhealthy || context.ledger.crash_count() > 0;
     // One node of a hard fork must not change its version alone.
     let is_possible = has_failed && !work.intent.hard_fork;
-    let failed = probe.database.installed;
-    if let Some(failed) = failed.filter(|it| is_possible && *it != target.digest) {
+    if is_possible
+        && let Some(failed) = probe.database.installed
+        && failed != target.digest
+    {
         context.ledger.rollback_at_exit = Some(RollbackAtExit {
             failed,
             target: target.digest,

@@ -1,9 +1,12 @@
-//! Keeps a rollback from leaving a database down that was running (R7 in
-//! `docs/internals/invariants.md`).
+//! Keeps a rollback from leaving a database down that was running.
 //!
-//! A host refuses a binary that the database's group no longer accepts. If the database does not
-//! report that, and the old binary fails to start, the host reinstalls the binary that worked. It
-//! does the same if the data checks refuse the rollback after the stop.
+//! A rollback can fail because the database's replication group no longer accepts the old version.
+//! The host guards against that in two ways:
+//!
+//! 1. Before the restart, `refuse_old_version` checks the minimum version that the database reports.
+//! 2. Not every database reports one. The host therefore records the binary that worked before the
+//!    rollback (the *working binary*), and `drive` reinstalls it if the old one fails to start. It does
+//!    the same if the data checks refuse the rollback after the stop.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -16,54 +19,66 @@ use aegis_updates_model::plans::version::is_below;
 
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
-use super::ledger::{IsolatedRecovery, Phase, Work};
-use super::{data_checks, restore, work};
+use super::ledger::{IsolatedRecovery, Work};
+use super::{data_checks, failure, restore};
 
 /// How long to wait for the database to report its minimum version.
 const MIN_VERSION_TIMEOUT: Millis = Millis::seconds(10);
 
-/// Fails the work if `target` is not known to be able to run in the database's group. A restore from
-/// a backup is exempt, because it replaces the group's state.
+/// Fails the work if `target` is not known to be able to run in the database's group. Returns `None` if
+/// the work may continue. A restore from a backup is exempt, because it replaces the group's state.
 pub(super) fn refuse_old_version(
     context: &mut StepContext,
     work: &Work,
     step: Step,
     target: &Binary,
 ) -> Option<Flow> {
-    let probe = context
-        .memory
-        .probe
-        .as_ref()
-        .filter(|it| it.responds() && work.intent.backup_to_restore.is_none())?;
+    let probe = context.memory.probe.as_ref()?;
+    if !probe.responds() || work.intent.backup_to_restore.is_some() {
+        return None;
+    }
+    // Only a database that replicates and is configured to report a minimum version has one.
+    let min_version = probe.replication.as_ref()?.group.min_version.as_ref()?;
     let version = &target.version;
-    let running = probe.database.version.as_deref();
-    let detail = match probe.replication.as_ref()?.group.min_version.as_ref()? {
-        Ok(min_version) => check_version(version, min_version).err()?,
-        Err(why) if running.map_or(work.is_rollback(), |running| is_below(version, running)) => {
-            if context.elapsed(work.since_ms) < MIN_VERSION_TIMEOUT.0 {
-                return Some(Flow::Wait);
-            }
-            format!("cannot tell whether the database still accepts {version}: {why}")
+    let is_downgrade = match &probe.database.version {
+        Some(running) => is_below(version, running),
+        None => work.is_rollback(),
+    };
+    let detail = match min_version {
+        Ok(min_version) => match check_version(version, min_version) {
+            Ok(()) => return None,
+            Err(why) => why,
+        },
+        // The minimum could not be read, which matters only for an older version.
+        Err(_) if !is_downgrade => return None,
+        Err(_) if context.elapsed(work.since_ms) < MIN_VERSION_TIMEOUT.0 => {
+            return Some(Flow::Wait);
         }
-        Err(_) => return None,
+        Err(why) => format!("cannot tell whether the database still accepts {version}: {why}"),
     };
-    let class = if step == Step::Staging {
-        Class::StagingFailed
-    } else {
-        Class::ApplyFailed
+    let class = match step {
+        Step::Staging => Class::StagingFailed,
+        _ => Class::ApplyFailed,
     };
-    Some(work::fail(context, step, class, detail))
+    Some(failure::fail(context, step, class, detail))
 }
 
 /// Records the running binary before a rollback replaces it, if it works: it responds, has not
 /// crashed, and is not suspected of losing data.
 pub(super) fn record_working_binary(context: &mut StepContext, work: &Work) {
-    let works = |it: &&HealthProbe| it.responds() && !context.memory.has_crashed(it);
-    let probe = context.memory.probe.as_ref().filter(works);
-    let digest = probe.and_then(|it| it.database.digest);
-    let digest =
-        digest.filter(|_| is_reversible(context, work) && !data_checks::is_comparison_due(context));
+    let digest = match &context.memory.probe {
+        Some(probe) if is_working(context, probe) && is_reversible(context, work) => {
+            probe.database.digest
+        }
+        _ => None,
+    };
     context.update_work(|work| work.restart.working_binary = digest);
+}
+
+fn is_working(context: &StepContext, probe: &HealthProbe) -> bool {
+    probe.responds()
+        && !context.memory.has_crashed(probe)
+        && !data_checks::is_comparison_due(context)
 }
 
 /// Records the binary that a rollback has stopped, because the data checks then refused the target.
@@ -76,39 +91,37 @@ pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
     context.update_work(|work| work.restart.working_binary = digest);
 }
 
-/// A rollback that restores the whole data directory, or that undoes a hard fork, has no fallback.
-fn is_reversible(context: &StepContext, work: &Work) -> bool {
-    work.is_rollback()
-        && !work.intent.hard_fork
-        && work.intent.backup_to_restore.is_none()
-        && context.ledger.data_copy.is_none()
+/// Whether the work is a rollback that the host may undo. One that restores a copy of the whole data
+/// directory discards the data that the working binary needs.
+const fn is_reversible(context: &StepContext, work: &Work) -> bool {
+    work.is_rollback() && work.is_independent() && context.ledger.data_copy.is_none()
 }
 
-/// Returns the binary that worked, if the rollback target has since failed to start or to verify.
+/// Returns the working binary, if the rollback target has since failed to start or to become healthy.
 pub(super) fn binary(context: &StepContext) -> Option<Digest> {
-    let work = context.work().filter(|work| work.past_commit_point)?;
-    let has_failed = matches!(
-        work.phase,
-        Phase::Answered {
-            answer: IntentResult::Failed {
-                class: Class::HealthGateFailed | Class::LauncherActivationFailed,
-                ..
-            },
+    let work = context.work()?;
+    let has_target_failed = matches!(
+        work.answer(),
+        Some(IntentResult::Failed {
+            class: Class::HealthGateFailed | Class::LauncherActivationFailed,
             ..
-        }
+        })
     );
-    work.restart.working_binary.filter(|_| has_failed)
+    work.restart
+        .working_binary
+        .filter(|_| work.past_commit_point && has_target_failed)
 }
 
-/// Reinstalls that binary, once, while the database does not respond.
+/// Reinstalls the working binary, once, while the rollback target does not respond. Returns `None` if
+/// there is nothing to do now.
 pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let digest = binary(context)?;
     let probe = context.memory.probe.clone()?;
-    let target = context.work()?.intent.goal.target_binary()?.digest;
+    let target = context.work()?.target_digest()?;
     if probe.database.installed != Some(target) || digest == target {
         return None;
     }
-    // The old binary works after all, or the attempt has failed.
+    // The fallback ends if the rollback target works after all, or once it has been attempted.
     let has_started = probe.database.healthy && probe.database.digest == Some(target);
     let was_attempted = context.memory.recovery.fallback_for
         == Some(context.ledger.newest_generation)

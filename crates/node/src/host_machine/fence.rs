@@ -1,5 +1,16 @@
-//! Keeps the host's own firewall rules from becoming the outage (R17 and R18 in
-//! `docs/internals/invariants.md`).
+//! Keeps the host's own firewall rules from becoming the outage, and a release from being blamed for
+//! a fault of the host.
+//!
+//! During a restart, firewall rules (the *fence*) keep clients away from the database until its data
+//! has been checked. This file makes three decisions about a restart that goes wrong:
+//!
+//! - `Host::is_restart_progressing` reports whether it still makes sense for clients to wait.
+//! - If even the previous binary fails to start in a rollback, the rules may be the cause. The host
+//!   then *steps aside*: it makes one *last attempt* to start the database without them.
+//! - If that attempt succeeds, or the previous binary fails just as the release did, the host reports
+//!   that the release is not at fault, so that it is not quarantined.
+//!
+//! `docs/internals/data-checks.md` describes the fence.
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::fleet::intent::Goal;
@@ -10,135 +21,166 @@ use serde::{Deserialize, Serialize};
 
 use super::context::{Flow, StepContext};
 use super::ledger::{EffectOwner, Phase, Work};
-use super::memory::Host;
+use super::memory::{Host, Memory};
 use super::part::RestartPart;
-use super::{reports, swap, work};
+use super::{failure, reports, swap};
 
 /// How long clients wait for the leader to order the rollback of a failed update.
 const ROLLBACK_WAIT_MS: u64 = 5_000;
-const STEPPED_ASIDE: &str = "the previous binary started only without the firewall rules of \
+const RULES_WERE_THE_CAUSE: &str = "the previous binary started only without the firewall rules of \
     aegis-updates, so they caused the failure, and not the release. See docs/reference/clients.md";
-const FAILS_ALIKE: &str = "the previous binary does not start on its own files either, so the cause \
+const HOST_IS_THE_CAUSE: &str = "the previous binary does not start on its own files either, so the cause \
     is on this host, and not in the release";
 
 /// A rollback's last attempt, which starts the database without the firewall rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LastAttempt {
+    /// The start runs next, in place of the current step.
     Due,
+    /// The process has started. There is no further attempt if it fails.
     Started,
 }
 
 impl Host {
-    /// Whether the host is working on a restart, or expects its rollback. If not, it has given up.
+    /// Whether the host is working on a restart, or expects its rollback. If not, it has given up, and
+    /// clients should no longer wait for the database.
     pub fn is_restart_progressing(&self, now_ms: u64) -> bool {
-        let (ledger, memory) = (&self.ledger, &self.memory);
-        let is_recent = |at_ms: u64| now_ms.saturating_sub(at_ms) < ROLLBACK_WAIT_MS;
-        let is_plan_active = memory.applied.as_ref().is_none_or(|it| it.is_plan_active);
-        let owner = ledger.in_flight.as_ref().map(|it| it.owner);
-        owner == Some(EffectOwner::IsolatedRecovery)
-            || ledger.is_restoring()
-            || ledger.work.as_ref().is_some_and(|work| match work.phase {
-                Phase::At(step) => step != Step::Drained,
-                Phase::Reverting(_) => true,
-                Phase::Accepted => is_plan_active,
-                Phase::Answered { .. } => {
-                    is_plan_active && !work.is_rollback() && is_recent(work.since_ms)
-                }
-            })
+        let in_flight = self.ledger.in_flight.as_ref();
+        let is_recovering = in_flight.is_some_and(|it| it.owner == EffectOwner::IsolatedRecovery);
+        if is_recovering || self.ledger.is_restoring() {
+            return true;
+        }
+        let Some(work) = &self.ledger.work else {
+            return false;
+        };
+        // A daemon that has just started has not seen the plan yet.
+        let applied = self.memory.applied.as_ref();
+        let is_plan_active = applied.is_none_or(|applied| applied.is_plan_active);
+        match work.phase {
+            Phase::At(step) => step != Step::Drained,
+            Phase::Reverting(_) => true,
+            Phase::Accepted => is_plan_active,
+            Phase::Answered { .. } => {
+                let has_just_ended = now_ms.saturating_sub(work.since_ms) < ROLLBACK_WAIT_MS;
+                is_plan_active && !work.is_rollback() && has_just_ended
+            }
+        }
     }
 }
 
-/// Whether this failure means that the binary has failed to start, or keeps exiting.
+/// Whether a failure of `class` in `step` means that the binary has failed to start, or keeps exiting.
 fn has_not_started(context: &StepContext, work: &Work, step: Step, class: Class) -> bool {
     match (step, class) {
         (Step::Restarting, Class::LauncherActivationFailed) => {
-            RestartPart::from(work.progress.part) == RestartPart::Start
-                && work
-                    .progress
-                    .failure
-                    .as_ref()
-                    .is_some_and(|it| !it.is_refusal)
+            // If the data checks have refused the start, the binary was never executed.
+            let failure = work.progress.failure.as_ref();
+            let was_attempted = failure.is_some_and(|failure| !failure.is_refusal);
+            RestartPart::from(work.progress.part) == RestartPart::Start && was_attempted
         }
-        // A process that is only slow would also recover with the rules.
+        // A process that is only slow, or that lacks data, has started.
         (Step::Verifying, Class::HealthGateFailed) => {
-            let memory = &context.memory;
-            let Some(probe) = &memory.probe else {
-                return false;
-            };
-            let was_restarted = memory
-                .exits
-                .restart_count_baseline
-                .is_some_and(|it| probe.manager.restarts > it);
-            context.ledger.data.missing_data.is_none()
-                && (probe.is_down() || was_restarted || memory.has_crashed(probe))
+            context.ledger.data.missing_data.is_none() && has_exited(context.memory)
         }
         _ => false,
     }
 }
 
-/// Schedules the last attempt instead of this failure, if the rules may have caused it.
-pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) -> Option<Flow> {
-    let (ledger, work) = (&*context.ledger, context.work()?);
-    let has_not_started = has_not_started(context, work, step, class);
-    let may_step_aside = work.restart.protection.is_some_and(|it| it.may_step_aside)
-        && work.restart.last_attempt.is_none()
-        && !work.intent.hard_fork
-        && work.intent.backup_to_restore.is_none();
-    (has_not_started && may_step_aside && ledger.data.holds_writes).then(|| {
-        context.update_work(|it| {
-            (it.restart.last_attempt, it.progress.failure) = (Some(LastAttempt::Due), None)
-        });
-        Flow::Continue
-    })
+/// Whether the database is down, or was restarted after this host had started it.
+fn has_exited(memory: &Memory) -> bool {
+    let Some(probe) = &memory.probe else {
+        return false;
+    };
+    let baseline = memory.exits.restart_count_baseline;
+    let was_restarted = baseline.is_some_and(|baseline| probe.manager.restarts > baseline);
+    probe.is_down() || was_restarted || memory.has_crashed(probe)
 }
 
-/// Makes the last attempt if it is due.
+/// Whether the work rolls the last verified binary back to the files that it wrote itself. Neither the
+/// binary nor the data can then explain a failed start.
+fn starts_on_own_files(work: &Work) -> bool {
+    let protection = work.restart.protection;
+    protection.is_some_and(|protection| protection.may_step_aside)
+}
+
+/// Schedules the last attempt instead of failing the work, if the rules may have caused the failure.
+/// Returns `None` if the work must fail.
+pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) -> Option<Flow> {
+    let work = context.work()?;
+    let is_fenced = context.ledger.data.holds_writes;
+    let has_attempt_left = work.restart.last_attempt.is_none();
+    let may_try =
+        is_fenced && has_attempt_left && starts_on_own_files(work) && work.is_independent();
+    if !may_try || !has_not_started(context, work, step, class) {
+        return None;
+    }
+    context.update_work(|work| {
+        work.restart.last_attempt = Some(LastAttempt::Due);
+        work.progress.failure = None;
+    });
+    Some(Flow::Continue)
+}
+
+/// Makes the last attempt, or fails the work if that start has failed. Returns `None` unless the
+/// attempt is due.
 pub(super) fn drive_last_attempt(
     context: &mut StepContext,
     work: &Work,
     step: Step,
 ) -> Option<Flow> {
-    let target = work.intent.goal.target_binary()?.digest;
-    (work.restart.last_attempt == Some(LastAttempt::Due)).then(|| match &work.progress.failure {
+    if work.restart.last_attempt != Some(LastAttempt::Due) {
+        return None;
+    }
+    let target = work.target_digest()?;
+    Some(match &work.progress.failure {
         Some(failure) => {
-            work::fail_with_effect_error(context, step, Class::LauncherActivationFailed, failure)
+            failure::fail_with_effect_error(context, step, Class::LauncherActivationFailed, failure)
         }
         None => context.run_for_work(swap::planned_start(work, target)),
     })
 }
 
-/// Gives the process of the last attempt a verification of its own.
+/// Gives the process of the last attempt a verification of its own, with a new timeout.
 pub(super) fn last_attempt_started(context: &mut StepContext) {
     let now_ms = context.now.ms;
-    context.update_work(|it| {
-        (it.restart.last_attempt, it.since_ms) = (Some(LastAttempt::Started), now_ms)
+    context.update_work(|work| {
+        work.restart.last_attempt = Some(LastAttempt::Started);
+        work.since_ms = now_ms;
     });
     context.memory.begin_verification();
 }
 
-/// Spares a release that has failed to start if its rollback ends in the same way (R14). On files that
-/// the release may have changed, the previous binary's failure would be no evidence.
+/// Runs whenever work fails. Remembers a release that has failed to start, and clears it of blame if
+/// the previous binary also fails to start in the same plan's rollback.
+///
+/// The previous binary must have its own files back. On files that the release may have changed, its
+/// failure would be no evidence.
 pub(super) fn compare_failed_starts(context: &mut StepContext, step: Step, class: Class) {
     let Some(work) = context.work() else {
         return;
     };
-    let has_failed = (has_not_started(context, work, step, class)
-        || work.restart.last_attempt.is_some())
-        && work.progress.failure.as_ref().is_none_or(|it| !it.is_own);
-    let plan = (has_failed && !work.intent.restart).then_some(work.intent.plan);
-    let has_own_files = work.restart.protection.is_some_and(|it| it.may_step_aside);
+    let has_failed_to_start =
+        has_not_started(context, work, step, class) || work.restart.last_attempt.is_some();
+    let failure = work.progress.failure.as_ref();
+    let is_daemon_at_fault = failure.is_some_and(|failure| failure.is_own);
+    // A restart plan has only one binary, so there is nothing to compare.
+    let is_evidence = has_failed_to_start && !is_daemon_at_fault && !work.intent.restart;
+    let plan = work.intent.plan;
     if !matches!(work.intent.goal, Goal::Rollback { .. }) {
-        context.memory.failed_start_in = plan;
-    } else if has_own_files && plan.is_some() && plan == context.memory.failed_start_in {
-        spare_release(context, FAILS_ALIKE);
+        context.memory.failed_start_in = is_evidence.then_some(plan);
+        return;
+    }
+    let has_release_failed_too = context.memory.failed_start_in == Some(plan);
+    if is_evidence && has_release_failed_too && starts_on_own_files(work) {
+        spare_release(context, HOST_IS_THE_CAUSE);
     }
 }
 
 /// Reports that the database has recovered once the rules were gone.
 pub(super) fn report_own_fault(context: &mut StepContext) {
-    spare_release(context, STEPPED_ASIDE);
+    spare_release(context, RULES_WERE_THE_CAUSE);
 }
 
+/// Tells the operator and the leader that the host caused the failure, and not the release.
 fn spare_release(context: &mut StepContext, why: &'static str) {
     let findings = vec![NodeFinding::notice(why)];
     reports::report(context, Report::data(findings, false));

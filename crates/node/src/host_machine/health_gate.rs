@@ -1,5 +1,9 @@
-//! Fails a restarted database that is not healthy, and decides whether the release is to blame.
-//! `HealthGateFailed` quarantines the release, and `RejoinFailed` does not.
+//! Fails an update whose restarted database is not healthy, and decides whether the release is to
+//! blame. The steps in `verify` call these functions.
+//!
+//! The failure's class carries the blame. `HealthGateFailed` quarantines the release, which blocks
+//! further rolls of it. `RejoinFailed` does not, and is used if the cause may lie elsewhere: in the
+//! network, the other nodes or the daemon's own probes.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
@@ -8,10 +12,10 @@ use aegis_updates_model::fleet::spread::Spread;
 use aegis_updates_model::plans::progress::Step;
 
 use super::context::{Flow, StepContext};
+use super::failure;
 use super::input::HealthProbe;
 use super::ledger::{Phase, Work};
 use super::part::RejoinPart;
-use super::work;
 
 /// How long a step waits for a probe after its timeout. The host must report before the leader
 /// gives up on the step.
@@ -40,7 +44,7 @@ pub(super) fn await_recent_probe(
         "the database's health is unknown after {timeout}, because the health probes failed or \
          were too slow; see the daemon's log on that host"
     );
-    Some(work::fail(context, step, Class::RejoinFailed, detail))
+    Some(failure::fail(context, step, Class::RejoinFailed, detail))
 }
 
 /// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
@@ -59,6 +63,7 @@ pub(super) fn fail_if_unhealthy(
     }
     let grace = work.intent.deadlines.health_grace;
     let since = context.memory.health.unhealthy_since_ms()?;
+    // The time spent catching up does not count.
     let since = since.max(context.memory.catching_up_ms);
     if context.elapsed(since) <= grace.0 || probe.age_ms(context.now.ms) > HEALTH_AGE_MAX.0 {
         return None;
@@ -67,20 +72,19 @@ pub(super) fn fail_if_unhealthy(
         "health checks failed for longer than {grace}: {}",
         probe.describe()
     );
-    let detail = work::add_timeout_flag_if_running(context, detail, "--health-grace");
+    let detail = failure::add_timeout_flag_if_running(context, detail, "--health-grace");
     Some(fail_health_check(context, step, probe, detail))
 }
 
 /// Whether a verified member responds and has yet to catch up with its group. A replica may report
 /// itself unhealthy while it loads its leader's data, so only the rejoin deadline limits that time.
 fn is_catching_up(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
-    let target = work.intent.goal.target_binary();
     let replication = probe.replication.as_ref();
     work.phase == Phase::At(Step::Rejoining)
         && RejoinPart::from(work.progress.part) == RejoinPart::AwaitPeers
         && replication.is_some_and(|it| it.caught_up.is_err())
         && probe.responds()
-        && probe.database.digest == target.map(|it| it.digest)
+        && probe.database.digest == work.target_digest()
         && !context.memory.has_crashed(probe)
 }
 
@@ -93,36 +97,45 @@ pub(super) fn fail_health_check(
     detail: String,
 ) -> Flow {
     match outside_cause(context, probe) {
-        Some(cause) => work::fail(
+        Some(cause) => failure::fail(
             context,
             step,
             Class::RejoinFailed,
             format!("{detail}; {cause}"),
         ),
-        None => work::fail(context, step, Class::HealthGateFailed, detail),
+        None => failure::fail(context, step, Class::HealthGateFailed, detail),
     }
 }
 
 /// Returns what, other than the release, may keep a running database from being healthy.
 pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Option<&'static str> {
-    let replication = probe.replication.as_ref();
+    let replicates = probe.replication.is_some();
     // A member that starts without a quorum may not respond at all.
-    let is_running = (probe.responds() || (replication.is_some() && !probe.is_down()))
-        && !context.memory.has_crashed(probe);
-    let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
+    let is_running = probe.responds() || (replicates && !probe.is_down());
+    // Nothing outside the release excuses a process that is not running, or that crashes.
+    if !is_running || context.memory.has_crashed(probe) {
+        None
+    } else if probe.is_access_refused {
+        Some("the daemon's settings may be the cause")
+    } else if depends_on_unhealthy_nodes(context, probe) {
+        Some("most other nodes are unhealthy too")
+    } else if replicates && context.was_cut_off() {
+        Some("the host lost contact with the others")
+    } else {
+        None
+    }
+}
+
+/// Whether the health of the other nodes may explain this one's. `Spread` says how many of them are
+/// unhealthy too.
+fn depends_on_unhealthy_nodes(context: &StepContext, probe: &HealthProbe) -> bool {
     let applied = context.memory.applied.as_ref();
-    let spread = applied.map_or(Spread::Local, |it| it.spread);
+    let spread = applied.map_or(Spread::Local, |applied| applied.spread);
+    let replication = probe.replication.as_ref();
+    let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
     // The first member that is rolled back cannot restore a quorum alone.
     let awaits_others = replication.is_some()
         && spread != Spread::Local
         && context.work().is_some_and(Work::is_rollback);
-    let cause = if probe.is_access_refused {
-        Some("the daemon's settings may be the cause")
-    } else if spread.is_cluster_wide(is_caught_up) || awaits_others {
-        Some("most other nodes are unhealthy too")
-    } else {
-        (replication.is_some() && context.was_cut_off())
-            .then_some("the host lost contact with the others")
-    };
-    cause.filter(|_| is_running)
+    spread.is_cluster_wide(is_caught_up) || awaits_others
 }

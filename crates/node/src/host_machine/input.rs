@@ -120,6 +120,7 @@ pub struct AppliedState {
     /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
     #[serde(default)]
     pub spread: Spread,
+    /// For how long the plan watches the rate at which clients' statements fail.
     #[serde(default)]
     pub statements: Watch,
 }
@@ -146,7 +147,7 @@ pub struct HealthProbe {
     #[serde(default)]
     pub has_response: bool,
     /// The database responded, but the daemon's login or trust settings kept the probe from reading
-    /// its health (R14). `detail` names the file.
+    /// its health. `detail` names the file.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_access_refused: bool,
     /// Why the process could not be inspected or does not match the configuration. If set, only
@@ -205,7 +206,7 @@ pub struct ManagerStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit_to_reload: Option<String>,
     /// Describes the changed settings with which the current work starts the database. They may be
-    /// the cause of a failure, so the release is then not quarantined (R16).
+    /// the cause of a failure, so the release is then not quarantined.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_settings: Option<String>,
     /// A problem that needs an operator's attention, even if the database is healthy.
@@ -230,8 +231,7 @@ pub struct Process {
     /// The kernel's start time for the process. It distinguishes processes that reuse a PID.
     #[serde(rename = "started")]
     pub start_time: u64,
-    /// The built-in supervisor manages the process, so a new PID after a crash is not an external
-    /// change.
+    /// A process manager restarts the database after a crash, so a new PID is not an external change.
     #[serde(rename = "kept")]
     pub supervised: bool,
 }
@@ -266,7 +266,7 @@ pub struct Failure {
     pub kind: FailureKind,
     pub detail: String,
     /// The daemon, its helper, the process manager or the old process failed, which says nothing
-    /// about the release (R14).
+    /// about the release.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_own: bool,
     /// The data checks refuse to proceed without an operator's consent, or a required handover

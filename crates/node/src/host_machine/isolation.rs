@@ -10,8 +10,8 @@
 //! With a quorum, it also restores the last good binary, once, if an externally installed one never
 //! becomes healthy.
 //!
-//! Recovery runs outside the disruption budget, so `may_stop` keeps several hosts from going down
-//! together. `restore` performs the restore.
+//! The leader's limit on unavailable nodes does not cover these actions, so `may_stop` keeps several
+//! hosts from going down together. `restore` performs the restore.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
@@ -46,13 +46,18 @@ pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
     }
     let applied = context.memory.applied.as_ref();
     let observe_only = applied.is_some_and(|applied| applied.observe_only);
-    if !context.is_isolated() {
-        return (!observe_only)
-            .then(|| replace_external_binary(context))
-            .flatten();
+    if context.is_isolated() {
+        drive_isolated(context)
+    } else if observe_only {
+        None
+    } else {
+        replace_external_binary(context)
     }
+}
+
+/// Makes one transition on an isolated host. What it may do depends on the current work.
+fn drive_isolated(context: &mut StepContext) -> Option<Flow> {
     let probe = context.memory.probe.clone()?;
-    // The host is isolated. What it may do depends on the current work.
     match context.ledger.work.clone() {
         // An operator drained the node for maintenance, so leave it alone.
         Some(work) if work.is_drained() => None,
@@ -75,16 +80,18 @@ fn keeps_out_of_rotation(context: &StepContext, work: &Work) -> bool {
     has_started || (work.phase == Phase::Accepted && context.ledger.rotation.is_out())
 }
 
-/// Whether a host may stop its database without a permit.
+/// Whether a host may stop its database without a permit from the leader.
 ///
-/// A database that responds may hold a vote or serve reads. It is stopped only after its update has
-/// failed, because the node then holds a slot, and never if it replicates: the partition that isolates
-/// the host also makes such a database unhealthy.
+/// A database that responds may hold a vote or serve reads. It is stopped only if it is unhealthy after
+/// a failed update, because the leader then counts the node as unavailable already.
 pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
-    let has_failed_alone = failed_after_commit_point(context)
-        && probe.replication.is_none()
-        && !probes::serves_unobserved(context, probe);
-    !probe.responds() || (has_failed_alone && !probe.database.healthy)
+    if !probe.responds() {
+        return true;
+    }
+    // The partition that isolates the host also makes a database that replicates unhealthy.
+    let may_be_partitioned = probe.replication.is_some();
+    let is_known_unhealthy = !probe.database.healthy && !probes::serves_unobserved(context, probe);
+    context.ledger.has_failed_after_commit_point() && is_known_unhealthy && !may_be_partitioned
 }
 
 /// Recovers an unhealthy database on an isolated host.
@@ -99,12 +106,14 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
         // accept the previous version.
         _ if probe.replication.is_some() => {
             let can_start = probe.is_down() && context.ledger.recovery.is_none();
-            can_start
-                .then(|| start_installed_binary(context, probe))
-                .flatten()
+            if can_start {
+                start_installed_binary(context, probe)
+            } else {
+                None
+            }
         }
         // The update failed, so restore the previous binary.
-        None if failed_after_commit_point(context) => Some(restore::begin_restore(
+        None if context.ledger.has_failed_after_commit_point() => Some(restore::begin_restore(
             context,
             probe,
             rollback_target(context),
@@ -118,15 +127,15 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
             timed_out.then(|| restore::begin_restore(context, probe, target))
         }
         // The database recovered earlier. Start over only if the new outage is not brief.
-        Some(IsolatedRecovery::Healed) => (probe.is_down() || is_persistently_unhealthy(context))
-            .then(|| {
-                context.ledger.recovery = None;
-                Flow::Continue
-            }),
+        Some(IsolatedRecovery::Healed) if probe.is_down() || is_persistently_unhealthy(context) => {
+            context.ledger.recovery = None;
+            Some(Flow::Continue)
+        }
         None
         | Some(
             IsolatedRecovery::Restoring { .. }
             | IsolatedRecovery::Undoing { .. }
+            | IsolatedRecovery::Healed
             | IsolatedRecovery::Restored,
         ) => None,
     }
@@ -146,10 +155,10 @@ fn is_persistently_unhealthy(context: &StepContext) -> bool {
 /// Starts the installed binary, provided that a plan verified it or it ran here before. Does
 /// nothing if an operator stopped the database or the start would discard client writes.
 fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
-    let digest = probe
-        .database
-        .installed
-        .filter(|_| !probe.manager.stopped_by_operator)?;
+    if probe.manager.stopped_by_operator {
+        return None;
+    }
+    let digest = probe.database.installed?;
     let is_trusted = context.ledger.startable_binaries().contains(&digest)
         || context.ledger.expected.digest == Some(digest);
     if !is_trusted || data_loss::start_loses_writes(context, digest) {
@@ -174,28 +183,19 @@ fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Opt
 fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     let probe = context.memory.probe.clone()?;
     let installed = probe.database.installed;
-    let external = context
-        .ledger
-        .binaries
-        .external
-        .filter(|external| Some(*external) == installed);
-    // Nothing to repair: the database is healthy, or the binary is not an unaccepted external
-    // one.
-    let is_healthy = probe.database.healthy;
-    if is_healthy || external.is_none() || external == context.ledger.binaries.accepted {
+    let binaries = &context.ledger.binaries;
+    let is_external = installed.is_some() && installed == binaries.external;
+    if probe.database.healthy || !is_external || installed == binaries.accepted {
+        // There is nothing to repair, so a later outage may begin a new recovery.
         context.ledger.recovery = None;
         return None;
     }
-    // Restore only once, and not during planned work, an operator's stop or a slow startup.
-    let in_progress = context.work().is_some_and(|work| !work.is_answered());
-    let already_restored = context.ledger.recovery == Some(IsolatedRecovery::Restored);
-    let must_wait =
-        in_progress || probe.manager.stopped_by_operator || !is_persistently_unhealthy(context);
-    if already_restored
-        || must_wait
-        || probe.responds()
-        || context.now.ms < context.memory.recovery.retry_at_ms
-    {
+    let was_attempted = context.ledger.recovery == Some(IsolatedRecovery::Restored);
+    let is_outage_planned =
+        context.ledger.has_unfinished_work() || probe.manager.stopped_by_operator;
+    let may_recover = probe.responds() || !is_persistently_unhealthy(context);
+    let is_retry_due = context.now.ms >= context.memory.recovery.retry_at_ms;
+    if was_attempted || is_outage_planned || may_recover || !is_retry_due {
         return None;
     }
     let last_good = context
@@ -216,14 +216,10 @@ pub(super) fn is_in_unresolved_hard_fork(context: &StepContext) -> bool {
     let probe = context.memory.probe.as_ref();
     let running_digest = probe.and_then(|probe| probe.database.digest);
     context.work().is_some_and(|work| {
-        let ended_without_failure = match &work.phase {
-            Phase::Answered { answer, .. } => !matches!(answer, IntentResult::Failed { .. }),
-            _ => false,
-        };
-        let target_digest = work.intent.goal.target_binary().map(|binary| binary.digest);
-        let is_compatible =
-            work.is_rollback() && (running_digest.is_none() || running_digest == target_digest);
-        work.intent.hard_fork && work.past_commit_point && !ended_without_failure && !is_compatible
+        let is_unresolved = work.is_committed() || work.has_failed_after_commit_point();
+        let is_rolled_back = work.is_rollback()
+            && (running_digest.is_none() || running_digest == work.target_digest());
+        work.intent.hard_fork && is_unresolved && !is_rolled_back
     })
 }
 
@@ -234,49 +230,37 @@ pub(super) fn awaits_restore(context: &StepContext, probe: &HealthProbe) -> bool
         && context.ledger.binaries.awaiting_restore == probe.database.installed
 }
 
-pub(super) fn failed_after_commit_point(context: &StepContext) -> bool {
-    context.work().is_some_and(|work| {
-        work.past_commit_point
-            && matches!(
-                work.phase,
-                Phase::Answered {
-                    answer: IntentResult::Failed { .. },
-                    ..
-                }
-            )
-    })
-}
-
 /// Returns the binary that recovery may restore, or `None` if there is none or only an operator
 /// may decide.
 fn rollback_target(context: &StepContext) -> Option<Digest> {
-    let binary = match context.work().map(|work| &work.intent.goal) {
+    if let Some(working_binary) = fallback::binary(context) {
+        return Some(working_binary);
+    }
+    let last_good = context
+        .ledger
+        .binaries
+        .last_good
+        .as_ref()
+        .map(|it| it.digest);
+    let Some(work) = context.work() else {
+        return last_good;
+    };
+    match &work.intent.goal {
         // The other binary would migrate the restored data again.
-        _ if context
-            .work()
-            .is_some_and(|work| work.intent.backup_to_restore.is_some()) =>
-        {
-            None
-        }
+        _ if work.intent.backup_to_restore.is_some() => None,
         // The other nodes may already run an incompatible version.
         _ if is_in_unresolved_hard_fork(context) => None,
         // The previous binary could corrupt the data. `last_good` becomes the new release as
         // soon as that is installed.
-        Some(Goal::Update {
+        Goal::Update {
             irreversible: true, ..
-        }) => context.ledger.binaries.last_good.clone(),
-        Some(
-            Goal::Update {
-                rollback_target: target,
-                ..
-            }
-            | Goal::Rollback { target, .. },
-        ) => Some(target.clone()),
-        Some(Goal::Stage { .. } | Goal::Drain | Goal::Revert) | None => {
-            context.ledger.binaries.last_good.clone()
-        }
-    };
-    fallback::binary(context).or(binary.map(|binary| binary.digest))
+        } => last_good,
+        Goal::Update {
+            rollback_target, ..
+        } => Some(rollback_target.digest),
+        Goal::Rollback { target, .. } => Some(target.digest),
+        Goal::Stage { .. } | Goal::Drain | Goal::Revert => last_good,
+    }
 }
 
 impl Work {
@@ -286,8 +270,7 @@ impl Work {
     }
 
     /// Whether the work is past its commit point or is reverting, and so must not be interrupted.
-    fn must_finish(&self) -> bool {
-        let is_committed = self.past_commit_point && !self.is_answered();
-        is_committed || matches!(self.phase, Phase::Reverting(_))
+    const fn must_finish(&self) -> bool {
+        self.is_committed() || matches!(self.phase, Phase::Reverting(_))
     }
 }

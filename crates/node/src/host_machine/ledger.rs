@@ -1,6 +1,10 @@
 //! The ledger: the state that a host writes to disk so that it can resume an update after a crash.
 //! It holds the current work, the progress on it, and the reports not yet delivered.
 //!
+//! *Work* is the host's progress on one instruction from the leader (an intent). The leader numbers
+//! a node's intents with an increasing *generation*, and the result that ends the work is its *answer*.
+//! The *commit point* is the rename of the new binary into place. See the module `host_machine`.
+//!
 //! The ledger is plain data, which the daemon stores on `Action::Persist`. Volatile state is in
 //! `memory`.
 
@@ -94,6 +98,7 @@ pub struct Work {
     pub phase: Phase,
     /// When the phase was entered.
     pub since_ms: u64,
+    /// The newest request for a permit.
     #[serde(rename = "ask")]
     pub permit_attempt: Option<PermitAttempt>,
     /// The work has passed its commit point: only this host's answer or a rollback ends it. Set
@@ -220,27 +225,8 @@ impl Ledger {
     /// Converts the ledger for a host that rejoins as a new member. Generations and reports start
     /// over. Facts about the host's files and database are kept, including unacknowledged losses.
     pub fn reset_for_new_member(self) -> Self {
+        let outbox = self.losses_for_new_member();
         let work = self.work.and_then(Work::interrupted);
-        // Sequence number 0 counts as applied, so these are sent only if the cluster lacks them.
-        let recorded = self
-            .reports
-            .recorded_losses
-            .into_iter()
-            .map(|loss| Observation {
-                node: self.node.clone(),
-                generation: Generation::default(),
-                sequence: 0,
-                database: Database::default(),
-                report: Report::Noticed(Notice::DataLost(loss)),
-                outlook: None,
-            });
-        let mut outbox = Vec::from_iter(recorded.chain(self.outbox));
-        outbox.retain(reports::is_loss);
-        for loss in &mut outbox {
-            loss.generation = Generation::default();
-            // The first binary that a new member reports decides whether it returns to its plan.
-            loss.database = Database::default();
-        }
         Self {
             reports: Reported {
                 sequence: outbox.last().map_or(0, |newest| newest.sequence),
@@ -263,12 +249,49 @@ impl Ledger {
         }
     }
 
+    /// Returns the outbox of a new member: one report for each unacknowledged loss of data.
+    fn losses_for_new_member(&self) -> Vec<Observation> {
+        // Sequence number 0 counts as applied, so these are sent only if the cluster lacks them.
+        let recorded = self.reports.recorded_losses.iter().map(|loss| Observation {
+            node: self.node.clone(),
+            generation: Generation::default(),
+            sequence: 0,
+            database: Database::default(),
+            report: Report::Noticed(Notice::DataLost(loss.clone())),
+            outlook: None,
+        });
+        let undelivered = self.outbox.iter().filter(|it| reports::is_loss(it));
+        let undelivered = undelivered.map(|loss| Observation {
+            generation: Generation::default(),
+            // The first binary that a new member reports decides whether it returns to its plan.
+            database: Database::default(),
+            ..loss.clone()
+        });
+        recorded.chain(undelivered).collect()
+    }
+
     /// Returns the losses that no operator has acknowledged, whether or not the cluster has them.
     pub fn unacknowledged_losses(&self) -> impl Iterator<Item = &LostData> {
         let undelivered = self.outbox.iter().filter_map(reports::loss_in);
         self.reports.recorded_losses.iter().chain(undelivered)
     }
 
+    pub(super) fn has_unfinished_work(&self) -> bool {
+        self.work.as_ref().is_some_and(|work| !work.is_answered())
+    }
+
+    /// Whether unfinished work has passed its commit point.
+    pub(super) fn is_committed(&self) -> bool {
+        self.work.as_ref().is_some_and(Work::is_committed)
+    }
+
+    /// Whether the latest work has failed after its commit point, so the node may need a rollback.
+    pub(super) fn has_failed_after_commit_point(&self) -> bool {
+        let work = self.work.as_ref();
+        work.is_some_and(Work::has_failed_after_commit_point)
+    }
+
+    /// Whether the host is restoring an earlier binary outside a plan. See `restore`.
     pub(super) const fn is_restoring(&self) -> bool {
         matches!(self.recovery, Some(IsolatedRecovery::Restoring { .. }))
     }
@@ -297,9 +320,11 @@ impl Work {
         }
     }
 
-    /// Turns a restart that was not verified into a failure, which no generation of the new member
-    /// reports. The host then starts the installed binary through the data checks, and does not take it
-    /// for a good one.
+    /// Returns the work that a host keeps when it rejoins as a new member, which is only a failure after
+    /// the commit point. A restart that was not verified becomes such a failure.
+    ///
+    /// The failure is never reported. It makes the host start the installed binary through the data
+    /// checks, and keeps that binary from becoming the last good one.
     fn interrupted(mut self) -> Option<Self> {
         if let Phase::At(step @ (Step::Swapping | Step::Restarting | Step::Verifying)) = self.phase
         {
@@ -315,17 +340,38 @@ impl Work {
             };
         }
         self.intent.generation = Generation::default();
-        let has_failed = matches!(
-            self.phase,
-            Phase::Answered {
-                answer: IntentResult::Failed { .. },
-                ..
-            }
-        );
-        (has_failed && self.past_commit_point && !self.intent.hard_fork).then_some(self)
+        (self.has_failed_after_commit_point() && !self.intent.hard_fork).then_some(self)
+    }
+
+    /// Returns the result, once the work has ended.
+    pub const fn answer(&self) -> Option<&IntentResult> {
+        match &self.phase {
+            Phase::Answered { answer, .. } => Some(answer),
+            Phase::Accepted | Phase::At(_) | Phase::Reverting(_) => None,
+        }
     }
 
     pub const fn is_answered(&self) -> bool {
-        matches!(self.phase, Phase::Answered { .. })
+        self.answer().is_some()
+    }
+
+    /// Whether the work has passed its commit point and has not ended.
+    pub(super) const fn is_committed(&self) -> bool {
+        self.past_commit_point && !self.is_answered()
+    }
+
+    pub(super) const fn has_failed_after_commit_point(&self) -> bool {
+        self.past_commit_point && matches!(self.answer(), Some(IntentResult::Failed { .. }))
+    }
+
+    /// Returns the binary that an update or a rollback installs.
+    pub(super) fn target_digest(&self) -> Option<Digest> {
+        self.intent.goal.target_binary().map(|target| target.digest)
+    }
+
+    /// Whether the node may change its version again on its own. In a hard fork, all nodes must run
+    /// the same version, and the restore of a database backup has replaced the data.
+    pub(super) const fn is_independent(&self) -> bool {
+        !self.intent.hard_fork && self.intent.backup_to_restore.is_none()
     }
 }

@@ -99,24 +99,21 @@ impl Host {
     /// Returns the probe interval and the probe timeout. The plan's interval applies from
     /// `Verifying` on.
     pub fn probe_timing(&self) -> (Millis, Millis) {
-        let deadlines = self.ledger.work.as_ref().map(|work| &work.intent.deadlines);
-        let verifying = self
-            .ledger
-            .step()
-            .is_some_and(|step| step >= Step::Verifying);
-        let timeout = deadlines.map_or(PROBE_TIMEOUT, |deadlines| deadlines.health_timeout);
-        match deadlines.filter(|_| verifying) {
-            Some(deadlines) => {
-                let interval = deadlines.health_interval;
-                (
-                    self.startup_probe_interval()
-                        .or(self.rollback_probe_interval())
-                        .map_or(interval, |it| it.min(interval)),
-                    timeout,
-                )
-            }
-            None => (PROBE_INTERVAL, timeout),
+        let Some(work) = &self.ledger.work else {
+            return (PROBE_INTERVAL, PROBE_TIMEOUT);
+        };
+        let deadlines = &work.intent.deadlines;
+        if self.ledger.step() < Some(Step::Verifying) {
+            return (PROBE_INTERVAL, deadlines.health_timeout);
         }
+        let interval = match self
+            .startup_probe_interval()
+            .or(self.rollback_probe_interval())
+        {
+            Some(urgent) => urgent.min(deadlines.health_interval),
+            None => deadlines.health_interval,
+        };
+        (interval, deadlines.health_timeout)
     }
 
     /// Returns the interval while the new process does not respond yet. It grows, so that waiting for
@@ -133,12 +130,11 @@ impl Host {
     fn rollback_probe_interval(&self) -> Option<Millis> {
         let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
         let deadlines = &work.intent.deadlines;
-        let is_urgent =
-            work.is_rollback() && self.ledger.data.holds_writes && probe.database.healthy;
-        (is_urgent
-            && self.memory.health.good_probes() < deadlines.health_successes
-            && deadlines.health_interval == Deadlines::default().health_interval)
-            .then_some(STARTUP_PROBE_INTERVAL)
+        let do_clients_wait = work.is_rollback() && self.ledger.data.holds_writes;
+        let needs_more_probes =
+            probe.database.healthy && self.memory.health.good_probes() < deadlines.health_successes;
+        let is_default = deadlines.health_interval == Deadlines::default().health_interval;
+        (do_clients_wait && needs_more_probes && is_default).then_some(STARTUP_PROBE_INTERVAL)
     }
 
     /// Returns the next time after `now_ms` at which a timed wait ends, if there is one.

@@ -46,6 +46,8 @@
 //! | `input`, `action` | The interface to the driver |
 //! | `ledger`, `memory` | Durable and volatile state |
 //! | `context`, `work` | One call of `advance`, and the dispatch to the current step |
+//! | `effect_results` | What a finished effect has changed |
+//! | `failure` | The class and the message with which work fails |
 //! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
 //! | `rotation`, `binaries`, `contact` | Client traffic, the binaries on this host, contact with the cluster |
 //! | `part` | The substeps of each phase, as the ledger stores them |
@@ -75,8 +77,10 @@ mod data_checks;
 mod data_loss;
 mod delivery;
 mod drain;
+mod effect_results;
 mod exit_rollback;
 mod exits;
+mod failure;
 mod fallback;
 mod fence;
 mod health_gate;

@@ -109,9 +109,7 @@ pub(super) fn accept_new_generation(context: &mut StepContext) {
         Some(intent) => context.ledger.work = Some(Work::new(intent, context.now.ms)),
         // An operator released the node, or the plan no longer needs it. Return it to rotation
         // without an answer.
-        None if context.work().is_some_and(|work| !work.is_answered()) => {
-            revert::begin_revert(context, None)
-        }
+        None if context.ledger.has_unfinished_work() => revert::begin_revert(context, None),
         None => {}
     }
 }
@@ -167,10 +165,7 @@ fn may_supersede(context: &StepContext, applied: &AppliedState) -> bool {
     };
     let intent = applied.intent.as_ref();
     let is_rollback = intent.is_some_and(|intent| supersedes(&intent.goal));
-    let is_committed = context
-        .work()
-        .is_some_and(|work| work.past_commit_point && !work.is_answered());
-    is_rollback || !is_committed
+    is_rollback || !context.ledger.is_committed()
 }
 
 /// Whether the replicated state is at this host's generation and its plan is active.

@@ -1,21 +1,18 @@
-//! Updates the host state machine's view of the database from health probes and from the results of
-//! operations on the host (effects).
+//! Updates the host state machine's view of the database from health probes.
 //!
-//! This module also detects external changes to the process or the binary. It only reports them;
-//! `isolation` decides whether to react.
+//! The ledger records which process and binaries the host *expects*. This module reports any
+//! difference as an external change; `isolation` decides whether to react. `effect_results` updates
+//! the expectation after the host's own operations.
 
 use aegis_updates_model::base::limits::PROBE_AGE_MAX;
 use aegis_updates_model::fleet::observation::{Notice, Report};
 use aegis_updates_model::plans::progress::Step;
 use aegis_updates_model::plans::spec::Binary;
 
-use super::action::Effect;
 use super::context::StepContext;
-use super::data_checks::DataEffect;
-use super::input::{EffectOutput, Failure, HealthProbe, Process};
-use super::ledger::Work;
-use super::runs::{Cause, Starter};
-use super::{binaries, data_checks, drain, exits, reports, requested_stop};
+use super::input::{HealthProbe, Process};
+use super::ledger::{KnownDatabase, Work};
+use super::{binaries, exits, reports, requested_stop};
 
 /// Handles a probe result.
 pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
@@ -31,6 +28,7 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
         return;
     }
     let mut external_change = None;
+    // While an effect runs, a change may be the host's own.
     if context.ledger.in_flight.is_none() {
         exits::record(context, &probe);
         external_change = detect_external_change(context, &probe);
@@ -58,155 +56,77 @@ fn required_binary<'a>(context: &'a StepContext) -> Option<&'a Binary> {
     work.intent.goal.target_binary()
 }
 
-/// Describes, once, a change of the process, running binary or installed binary that this agent
+/// Describes, once, a change of the process, running binary or installed binary that this host
 /// did not make.
 fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
-    let baseline = context.ledger.expected.clone();
-    let observed = &probe.database;
-    let mut changes = Vec::new();
-    // The process changed. That is expected under the built-in supervisor, or during an
-    // operator's drain.
-    if let (Some(process), Some(before)) = (probe.process, baseline.process)
-        && !process.is_same_process(&before)
-    {
-        // An operator's restart is no crash, but it does interrupt a plan's verification.
-        let is_by_operator = context.work().is_some_and(Work::is_drained)
-            || context.ledger.is_stopped_on_request()
-            || probe.manager.started_on_request && context.ledger.step().is_none();
-        if !is_by_operator {
-            context.memory.record_restart(probe);
-        }
-        if !process.supervised && !context.work().is_some_and(Work::is_drained) {
-            let (new_pid, before) = (process.pid, before.pid);
-            changes.push(format!(
-                "the database was restarted (PID changed from {before} to {new_pid})"
-            ));
-        }
-    }
-    // The running binary changed.
-    if let (Some(running_now), Some(running_before)) = (observed.digest, baseline.digest)
-        && running_now != running_before
-        // After a crash, the built-in supervisor starts the installed binary. That is expected.
-        && !(probe.process.is_some_and(|process| process.supervised)
-            && baseline.installed.is_none_or(|installed| installed == running_now))
-    {
-        let (running_now, running_before) = (running_now.short(), running_before.short());
-        changes.push(format!(
-            "the running binary changed from {running_before} to {running_now}"
-        ));
-    }
-    // The installed binary changed.
-    if let (Some(installed_now), Some(installed_before)) = (observed.installed, baseline.installed)
-        && installed_now != installed_before
-    {
-        context.ledger.binaries.external = Some(installed_now);
-        let (installed_now, installed_before) = (installed_now.short(), installed_before.short());
-        changes.push(format!(
-            "the installed binary changed from {installed_before} to {installed_now}"
-        ));
-    }
+    let changes = [
+        detect_restart(context, probe),
+        detect_other_running_binary(&context.ledger.expected, probe),
+        detect_other_installed_binary(context, probe),
+    ];
     // Expect the new state from now on, so that each change is reported only once.
-    let baseline = &mut context.ledger.expected;
-    baseline.process = probe.process.or(baseline.process);
-    baseline.digest = observed.digest.or(baseline.digest);
-    baseline.installed = observed.installed.or(baseline.installed);
+    let expected = &mut context.ledger.expected;
+    expected.process = probe.process.or(expected.process);
+    expected.digest = probe.database.digest.or(expected.digest);
+    expected.installed = probe.database.installed.or(expected.installed);
+    let changes = Vec::from_iter(changes.into_iter().flatten());
     (!changes.is_empty()).then(|| changes.join("; "))
 }
 
-/// Updates the ledger and the stored probe with what a successful effect guarantees.
-pub(super) fn record_effect_result(
-    context: &mut StepContext,
-    completed_effect: &Effect,
-    result: &Result<EffectOutput, Failure>,
-) {
-    // These effects can replace or remove the prepared file, even if they fail.
-    if matches!(
-        completed_effect,
-        Effect::Stage { .. } | Effect::CheckBackup { .. } | Effect::Prepare { .. }
-    ) {
-        context.memory.verified_binary = None;
+/// Records a new process for the detection of crash loops. Describes it, unless a process manager
+/// restarts the database or an operator has drained the node, because restarts are then expected.
+fn detect_restart(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
+    let process = probe.process?;
+    let before = context.ledger.expected.process?;
+    if process.is_same_process(&before) {
+        return None;
     }
-    let output = match (result, completed_effect) {
-        (Ok(output), _) => output,
-        (Err(failure), Effect::Data(DataEffect::Compare)) => {
-            return data_checks::comparison_failed(context, failure);
-        }
-        (
-            Err(failure),
-            Effect::Flush {
-                for_reboot: true, ..
-            },
-        ) => return drain::export_failed(context, failure),
-        (Err(_), _) => return,
-    };
-    match (completed_effect, output) {
-        (Effect::Prepare { digest, .. }, _) => {
-            context.ledger.binaries.prepared = Some(*digest);
-            context.memory.verified_binary = Some(*digest);
-        }
-        (Effect::BackUp { digest, .. }, _) => context.ledger.binaries.backed_up = Some(*digest),
-        (Effect::RemovePrepared, _) => {
-            context.ledger.binaries.prepared = None;
-            context.memory.verified_binary = None;
-        }
-        (Effect::Undrain, _) => {
-            context.ledger.rotation.drained = false;
-            if let Some(probe) = &mut context.memory.probe {
-                probe.database.drained = false;
-            }
-        }
-        (Effect::Swap { digest, .. }, _) => {
-            binaries::record_irreversible_install(context, *digest);
-            context.ledger.binaries.prepared = None;
-            context.memory.verified_binary = None;
-            context.ledger.expected.installed = Some(*digest);
-            context.ledger.binaries.external = None;
-            if let Some(probe) = &mut context.memory.probe {
-                probe.database.installed = Some(*digest);
-            }
-        }
-        (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
-        (Effect::Flush { .. }, EffectOutput::Data(outcome)) => drain::export_done(context, outcome),
-        (Effect::Stop { .. }, _) => {
-            context.ledger.runs.record_end(Cause::Host, context.now.ms);
-            forget_process(context);
-        }
-        (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
-            forget_process(context);
-            context.memory.exits.restart_count_baseline = None;
-            let starter = match context.ledger.step() {
-                // A rollback's last attempt (see `fence`) can start in `Verifying`.
-                Some(Step::Restarting | Step::Verifying) => Starter::Plan,
-                _ => Starter::Recovery,
-            };
-            let runs = &mut context.ledger.runs;
-            runs.record_start(*process, *digest, starter, context.now.ms);
-            context.ledger.binaries.swapped = false;
-            context.ledger.binaries.awaiting_restore = None;
-            // The last comparison was of another process.
-            context.ledger.data.is_unverified |= context.ledger.data.missing_data.take().is_some();
-            context.ledger.expected.process = Some(*process);
-            context.ledger.expected.digest = Some(*digest);
-            if let Some(probe) = &mut context.memory.probe {
-                probe.process = Some(*process);
-                probe.database.digest = Some(*digest);
-            }
-        }
-        _ => {}
+    let is_drained = context.work().is_some_and(Work::is_drained);
+    // An operator's restart is no crash, but it does interrupt a plan's verification.
+    let is_harmless_request = probe.manager.started_on_request && context.ledger.step().is_none();
+    if !(is_drained || is_harmless_request || context.ledger.is_stopped_on_request()) {
+        context.memory.record_restart(probe);
     }
+    if process.supervised || is_drained {
+        return None;
+    }
+    Some(format!(
+        "the database was restarted (PID changed from {} to {})",
+        before.pid, process.pid
+    ))
 }
 
-/// Clears everything that is known about the running process.
-fn forget_process(context: &mut StepContext) {
-    context.ledger.expected.process = None;
-    context.ledger.expected.digest = None;
-    if let Some(probe) = &mut context.memory.probe {
-        probe.process = None;
-        probe.database.digest = None;
-        probe.database.version = None;
-        probe.database.healthy = false;
-        probe.has_response = false;
+fn detect_other_running_binary(expected: &KnownDatabase, probe: &HealthProbe) -> Option<String> {
+    let running = probe.database.digest?;
+    let before = expected.digest?;
+    // After a crash, the process manager starts the installed binary. That is expected.
+    let is_supervised = probe.process.is_some_and(|process| process.supervised);
+    let is_installed = expected
+        .installed
+        .is_none_or(|installed| installed == running);
+    if running == before || (is_supervised && is_installed) {
+        return None;
     }
+    Some(format!(
+        "the running binary changed from {} to {}",
+        before.short(),
+        running.short()
+    ))
+}
+
+/// Describes a change of the installed file, and records that binary as external.
+fn detect_other_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
+    let installed = probe.database.installed?;
+    let before = context.ledger.expected.installed?;
+    if installed == before {
+        return None;
+    }
+    context.ledger.binaries.external = Some(installed);
+    Some(format!(
+        "the installed binary changed from {} to {}",
+        before.short(),
+        installed.short()
+    ))
 }
 
 /// Returns a probe that is recent enough to justify a disruptive step. Otherwise requests a new
@@ -228,7 +148,7 @@ pub(super) const fn serves_unobserved(context: &StepContext, probe: &HealthProbe
 }
 
 impl HealthProbe {
-    /// Whether the database is healthy and runs `wanted`, by both digest and version.
+    /// Whether the database is healthy and runs `binary`, by both digest and version.
     pub(crate) fn serves(&self, binary: &Binary) -> bool {
         self.database.serves(binary)
     }

@@ -1,10 +1,12 @@
 //! Sends the host's reports to the Raft log.
 //!
-//! Reports are numbered, stored in the outbox of the ledger, and sent one at a time until the log
-//! shows them.
+//! Reports are numbered, stored in the outbox of the ledger (the host's durable state), and sent one at
+//! a time until the log shows them. Each one includes the database's current state.
 //!
-//! The answer is reported again if the database changes afterwards, so that the leader stops
-//! counting a recovered node as unavailable.
+//! Most reports belong to a *generation*, the number of one instruction from the leader, and the log
+//! rejects them once there is a newer one. The *answer* is the report that ends a generation's work. It
+//! is repeated if the database changes afterwards, so that the leader stops counting a recovered node as
+//! unavailable. A *notice*, such as a loss of data, is valid in any generation.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -115,6 +117,7 @@ pub(super) const fn loss_in(observation: &Observation) -> Option<&LostData> {
 /// Returns the losses in the outbox that the cluster lacks, although it has applied their sequence
 /// numbers. A ledger from an older disk image reuses numbers, so a number is no evidence of delivery.
 pub(super) fn missed_losses(context: &StepContext, applied: &AppliedState) -> Vec<LostData> {
+    // The cluster records no more than this, so a missing loss would be sent again forever.
     if applied.losses.len() >= LOSSES_MAX {
         return Vec::new();
     }
@@ -129,7 +132,7 @@ pub(super) fn missed_losses(context: &StepContext, applied: &AppliedState) -> Ve
     missed.cloned().collect()
 }
 
-/// Sets the outlook of the report that was just added.
+/// Sets the outlook (what the operator should expect next) of the report that was just added.
 pub(super) fn attach_outlook(context: &mut StepContext, outlook: Option<Outlook>) {
     if let Some(newest) = context.ledger.outbox.last_mut() {
         newest.outlook = outlook;
@@ -162,59 +165,57 @@ pub(super) fn report_answer(context: &mut StepContext, answer: IntentResult) {
 /// nothing during an update's steps or a revert, which send their own reports.
 pub(super) fn report_changes(context: &mut StepContext) {
     // Nothing can be compared until the replicated state and a probe have both arrived.
-    let (Some(_), Some(_)) = (&context.memory.applied, &context.memory.probe) else {
+    if context.memory.applied.is_none() || context.memory.probe.is_none() {
         return;
-    };
-    let current = database(context);
+    }
     // If the newest generation's work has ended, its answer carries the change.
-    let previous_answer = match context
-        .work()
-        .map(|work| (&work.phase, work.past_commit_point))
-    {
-        Some((Phase::At(step), _)) if *step != Step::Staging => return,
-        Some((Phase::Reverting(_), _)) => return,
-        Some((Phase::Answered { answer, database }, is_committed))
-            if is_newest_generation(context) =>
-        {
-            Some((answer.clone(), database.clone(), is_committed))
+    let answered = match context.work().map(|work| &work.phase) {
+        Some(Phase::At(step)) if *step != Step::Staging => return,
+        Some(Phase::Reverting(_)) => return,
+        Some(Phase::Answered { answer, database }) if is_newest_generation(context) => {
+            Some((answer.clone(), database.clone()))
         }
         _ => None,
     };
-    // Report a difference from the last report only after it has lasted for `DEBOUNCE`. The
-    // very first report is sent immediately.
-    let last_reported = match &previous_answer {
-        Some((_, database, _)) => Some(database),
-        None => context.ledger.reports.database.as_ref(),
-    };
-    // A notice that was sent after the answer has replaced the answer's state in the log.
-    let newest = context.ledger.reports.database.as_ref();
-    if last_reported == Some(&current) && newest.is_none_or(|it| *it == current) {
-        context.memory.reports.differs_since_ms = None;
+    let (answer, state_in_answer) = answered.unzip();
+    if !is_change_due(context, state_in_answer) {
         return;
     }
-    let is_first_report = last_reported.is_none();
-    let since = *context
-        .memory
-        .reports
-        .differs_since_ms
-        .get_or_insert(context.now.ms);
-    if !is_first_report && context.elapsed(since) < DEBOUNCE.0 {
-        return;
-    }
-    match previous_answer {
-        Some((answer, _, is_committed)) => repeat_answer(context, answer, is_committed),
+    match answer {
+        Some(answer) => repeat_answer(context, answer),
         None => report(context, Report::Noticed(Notice::Changed)),
     }
 }
 
+/// Whether the database's state has differed from the reported one for `DEBOUNCE`. The very first report
+/// is due immediately.
+fn is_change_due(context: &mut StepContext, state_in_answer: Option<Database>) -> bool {
+    let current = database(context);
+    // A notice that was sent after the answer has replaced the answer's state in the log, so both count.
+    let reported = [
+        state_in_answer.as_ref(),
+        context.ledger.reports.database.as_ref(),
+    ];
+    let is_first_report = reported.iter().all(Option::is_none);
+    let has_changed = reported.into_iter().flatten().any(|it| *it != current);
+    let timers = &mut context.memory.reports;
+    if !is_first_report && !has_changed {
+        timers.differs_since_ms = None;
+        return false;
+    }
+    let since_ms = *timers.differs_since_ms.get_or_insert(context.now.ms);
+    is_first_report || context.elapsed(since_ms) >= DEBOUNCE.0
+}
+
 /// Reports the answer again with a new sequence number, and removes any pending copy. An old
 /// copy that is already in transit has a lower number, so it cannot overwrite the new one.
-fn repeat_answer(context: &mut StepContext, answer: IntentResult, is_committed: bool) {
+fn repeat_answer(context: &mut StepContext, answer: IntentResult) {
     let current = database(context);
     let Some(work) = &mut context.ledger.work else {
         return;
     };
     let generation = work.intent.generation;
+    let is_committed = work.past_commit_point;
     work.phase = Phase::Answered {
         answer: answer.clone(),
         database: current,

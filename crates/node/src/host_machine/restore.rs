@@ -1,11 +1,11 @@
 //! Restores an earlier database binary without instructions from the leader, and reports the
-//! outcome of any such recovery. `isolation` decides when a restore is allowed, and chooses the
-//! binary.
+//! outcome of any such recovery. `isolation`, `fallback` and `exit_rollback` decide when a restore
+//! is allowed, and choose the binary.
 //!
 //! The data checks come first, and refuse a restore that would lose data. A restore then has four
 //! parts: copy the binary next to the install path (prepare), rename it into place (swap), stop the
 //! database, and start it again. If the database recovers before the stop, the restore is abandoned
-//! and the swap is undone. Progress is stored in the ledger, the host's durable state.
+//! and the swap is undone. Progress is stored in `Ledger::recovery`.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::Generation;
@@ -51,20 +51,22 @@ impl Default for RestoreStage {
     }
 }
 
-/// Starts a restore, unless there is no target, it is already installed, or it would discard
-/// client writes.
+/// Starts a restore of `digest`. The recovery ends at once if there is no such binary, it is already
+/// installed, or it would discard client writes.
 pub(super) fn begin_restore(
     context: &mut StepContext,
     probe: &HealthProbe,
     digest: Option<Digest>,
 ) -> Flow {
-    let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
-    let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
+    let digest = digest.filter(|digest| {
+        probe.database.installed != Some(*digest)
+            && !data_loss::rollback_loses_writes(context, *digest)
+    });
     context.memory.recovery.began_isolated = context.is_isolated();
     context.memory.recovery.stage = RestoreStage::Unchecked {
         previous: context.ledger.recovery,
     };
-    context.ledger.recovery = Some(match candidate {
+    context.ledger.recovery = Some(match digest {
         Some(digest) => IsolatedRecovery::Restoring {
             part: RestorePart::Prepare,
             digest,
@@ -82,19 +84,10 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
         let Some(probe) = probes::recent_probe(context) else {
             return Flow::Wait;
         };
-        let should_abandon = !isolation::may_stop(context, &probe)
-            || data_loss::rollback_loses_writes(context, digest);
-        if should_abandon {
-            // If the swap has happened, reinstall the running binary. Otherwise just end the
-            // restore.
-            let running = probe.database.digest.filter(|_| part == RestorePart::Stop);
-            let undoing = running.map(|digest| IsolatedRecovery::Undoing {
-                part: UndoPart::Prepare,
-                digest,
-            });
-            context.ledger.recovery =
-                undoing.or(probe.responds().then_some(IsolatedRecovery::Healed));
-            return Flow::Continue;
+        if !isolation::may_stop(context, &probe)
+            || data_loss::rollback_loses_writes(context, digest)
+        {
+            return abandon_restore(context, part, &probe);
         }
     }
     let effect = match part {
@@ -118,6 +111,20 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
     context.run_effect(EffectOwner::IsolatedRecovery, effect)
 }
 
+/// Ends the restore before `part`, and leaves the running process alone.
+fn abandon_restore(context: &mut StepContext, part: RestorePart, probe: &HealthProbe) -> Flow {
+    let has_swapped = part == RestorePart::Stop;
+    context.ledger.recovery = match probe.database.digest {
+        Some(running) if has_swapped => Some(IsolatedRecovery::Undoing {
+            part: UndoPart::Prepare,
+            digest: running,
+        }),
+        _ if probe.responds() => Some(IsolatedRecovery::Healed),
+        _ => None,
+    };
+    Flow::Continue
+}
+
 /// Reinstalls the running binary after an abandoned restore.
 pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Digest) -> Flow {
     let installed = context
@@ -126,8 +133,8 @@ pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Di
         .as_ref()
         .and_then(|probe| probe.database.installed);
     if part == UndoPart::Done || installed == Some(digest) {
-        (context.ledger.recovery, context.ledger.binaries.swapped) =
-            (Some(IsolatedRecovery::Healed), false);
+        context.ledger.recovery = Some(IsolatedRecovery::Healed);
+        context.ledger.binaries.swapped = false;
         return Flow::Continue;
     }
     let effect = if part == UndoPart::Prepare {
@@ -166,102 +173,122 @@ pub(super) fn handle_recovery_result(
     effect: &Effect,
     result: &Result<EffectOutput, Failure>,
 ) {
-    if let Some(IsolatedRecovery::Undoing { part, digest }) = context.ledger.recovery {
-        let part = Part::from(part).following().into();
-        // Give up on a failure. Either the process has exited, or `status` shows that the
-        // installed and running binaries differ.
-        context.ledger.recovery = result
-            .is_ok()
-            .then_some(IsolatedRecovery::Undoing { part, digest });
-        return;
-    }
-    // Advance an unfinished restore. Otherwise the recovery has ended, so describe its outcome.
-    // `restoring` is `None` if the recovery only started the installed binary.
-    let restoring = match context.ledger.recovery {
-        Some(IsolatedRecovery::Restoring { part, digest }) => Some((part, digest)),
-        _ => None,
-    };
-    let is_protection = matches!(effect, Effect::Data(_));
-    let is_reinstalling = exit_rollback::is_reinstalling(context);
-    let binary = match is_reinstalling {
-        true => "the failed release",
-        false => "the last good binary",
-    };
-    let memory = &mut *context.memory;
-    let outcome = match (restoring, result) {
-        (_, Ok(_)) if is_protection => return memory.recovery.stage = RestoreStage::Allowed,
-        // The cause may go away. Until the retry, the leader's work is not held up.
-        (_, Err(failure))
-            if is_protection
-                && matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull) =>
-        {
-            memory.recovery.retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
-            if let RestoreStage::Unchecked { previous } = memory.recovery.stage {
-                context.ledger.recovery = previous;
-            }
-            return;
-        }
-        (Some(_), Err(_))
-            if context.ledger.data.holds_writes
-                && matches!(
-                    effect,
-                    Effect::Start {
-                        steps_aside: false,
-                        ..
-                    }
-                ) =>
-        {
-            return memory.recovery.stage = RestoreStage::FailedToStart;
-        }
-        (Some((part, digest)), Ok(_)) if part != RestorePart::Start => {
+    match context.ledger.recovery {
+        Some(IsolatedRecovery::Restoring { part, digest }) => match result {
+            Ok(_) => complete_restore_part(context, effect, part, digest),
+            Err(failure) => handle_restore_failure(context, effect, failure, digest),
+        },
+        Some(IsolatedRecovery::Undoing { part, digest }) => {
             let part = Part::from(part).following().into();
-            context.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
-            return;
+            // Give up on a failure. Either the process has exited, or `status` shows that the
+            // installed and running binaries differ.
+            context.ledger.recovery = result
+                .is_ok()
+                .then_some(IsolatedRecovery::Undoing { part, digest });
         }
-        (Some((_, digest)), Ok(_)) => {
-            format!("restored {binary} ({}) and started it", digest.short())
+        // The recovery has only started the installed binary.
+        _ => {
+            let outcome = match result {
+                Ok(_) => "started the installed binary".to_owned(),
+                Err(failure) => format!("failed to start the installed binary: {}", failure.detail),
+            };
+            report_outcome(context, None, &outcome);
         }
-        (None, Ok(_)) => "started the installed binary".to_owned(),
-        (Some(_), Err(failure)) => {
-            format!(
+    }
+}
+
+fn complete_restore_part(
+    context: &mut StepContext,
+    effect: &Effect,
+    part: RestorePart,
+    digest: Digest,
+) {
+    if matches!(effect, Effect::Data(_)) {
+        // The data checks precede the first part.
+        context.memory.recovery.stage = RestoreStage::Allowed;
+    } else if part == RestorePart::Start {
+        let binary = describe_binary(context);
+        let outcome = format!("restored {binary} ({}) and started it", digest.short());
+        end_restore(context, digest, &outcome);
+    } else {
+        let part = Part::from(part).following().into();
+        context.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
+    }
+}
+
+/// Ends the restore, unless another attempt may succeed.
+fn handle_restore_failure(
+    context: &mut StepContext,
+    effect: &Effect,
+    failure: &Failure,
+    digest: Digest,
+) {
+    let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
+    let is_fenced = context.ledger.data.holds_writes;
+    match effect {
+        Effect::Data(_) if may_pass => postpone_restore(context),
+        // The firewall rules that keep clients out may be the cause. See `fence`.
+        Effect::Start {
+            steps_aside: false, ..
+        } if is_fenced => {
+            context.memory.recovery.stage = RestoreStage::FailedToStart;
+        }
+        _ => {
+            let binary = describe_binary(context);
+            let outcome = format!(
                 "failed to restore {binary}: {}: {}",
                 effect.name(),
                 failure.detail
-            )
+            );
+            end_restore(context, digest, &outcome);
         }
-        (None, Err(failure)) => {
-            format!("failed to start the installed binary: {}", failure.detail)
-        }
-    };
-    if restoring.is_some() {
-        context.ledger.recovery = Some(IsolatedRecovery::Restored);
     }
-    // With a quorum, the restore undid an external change, so it is reported as a follow-up to
-    // that change. The quorum may also have returned since the recovery began.
-    reports::report(
-        context,
-        Report::Noticed(
-            if is_reinstalling
-                || restoring.is_some_and(|(_, digest)| fallback::binary(context) == Some(digest))
-            {
-                Notice::ActedIsolated {
-                    detail: format!("the rollback failed after the stop, so this host {outcome}"),
-                }
-            } else if context.ledger.rollback_at_exit.is_some() {
-                Notice::ActedIsolated {
-                    detail: format!("the failed release exited, so this host {outcome}"),
-                }
-            } else if context.is_isolated() || context.memory.recovery.began_isolated {
-                Notice::ActedIsolated {
-                    detail: format!("while it had no quorum, this host {outcome}"),
-                }
-            } else {
-                Notice::ExternalChange {
-                    detail: format!(
-                        "a binary installed outside aegis-updates did not become healthy; this host {outcome}"
-                    ),
-                }
-            },
-        ),
-    );
+}
+
+/// Puts off a restore whose data checks could not run. Until the retry, it does not hold up work from
+/// the leader.
+const fn postpone_restore(context: &mut StepContext) {
+    let attempt = &mut context.memory.recovery;
+    attempt.retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
+    if let RestoreStage::Unchecked { previous } = attempt.stage {
+        context.ledger.recovery = previous;
+    }
+}
+
+fn end_restore(context: &mut StepContext, digest: Digest, outcome: &str) {
+    context.ledger.recovery = Some(IsolatedRecovery::Restored);
+    report_outcome(context, Some(digest), outcome);
+}
+
+/// Names the binary that is being restored.
+fn describe_binary(context: &StepContext) -> &'static str {
+    if exit_rollback::is_reinstalling(context) {
+        "the failed release"
+    } else {
+        "the last good binary"
+    }
+}
+
+/// Reports what the host did, and why. `restored` is the binary of the restore, if there was one.
+fn report_outcome(context: &mut StepContext, restored: Option<Digest>, outcome: &str) {
+    let is_fallback = restored.is_some() && restored == fallback::binary(context);
+    // The quorum may have returned since the recovery began.
+    let was_isolated = context.is_isolated() || context.memory.recovery.began_isolated;
+    let notice = if is_fallback || exit_rollback::is_reinstalling(context) {
+        let detail = format!("the rollback failed after the stop, so this host {outcome}");
+        Notice::ActedIsolated { detail }
+    } else if context.ledger.rollback_at_exit.is_some() {
+        let detail = format!("the failed release exited, so this host {outcome}");
+        Notice::ActedIsolated { detail }
+    } else if was_isolated {
+        let detail = format!("while it had no quorum, this host {outcome}");
+        Notice::ActedIsolated { detail }
+    } else {
+        // The only other reason for a restore is an external change, which this report follows up.
+        let detail = format!(
+            "a binary installed outside aegis-updates did not become healthy; this host {outcome}"
+        );
+        Notice::ExternalChange { detail }
+    };
+    reports::report(context, Report::Noticed(notice));
 }

@@ -5,6 +5,9 @@
 //! binary if necessary, removes the prepared file, undrains the node and makes it ready. `clean_up`
 //! does the same outside any work, so that no healthy node stays drained. It also saves the last
 //! good binary, and starts a database that a failed plan left down.
+//!
+//! The *prepared file* is the copy of a binary that waits beside the install path to be renamed into
+//! place. The *answer* is the result with which the work ends.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -23,6 +26,7 @@ use super::work::answer_if_satisfied;
 use super::{data_checks, data_loss, isolation, permits, reports, swap};
 
 const RETRY_INTERVAL: Millis = Millis(1_000);
+/// The delay before a data check that could not run is tried again.
 pub(super) const RECHECK_INTERVAL: Millis = Millis(5_000);
 const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
 /// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
@@ -215,34 +219,11 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     // In an unfinished hard fork, this node may be the only one on its release, so it must not
     // serve.
     let must_stay_drained = isolation::is_in_unresolved_hard_fork(context);
-    let is_clean = !context.ledger.rotation.drained
-        && context.ledger.rotation.ready
-        && data_checks::due_effect(context).is_none();
+    let is_clean = !context.ledger.rotation.is_out() && data_checks::due_effect(context).is_none();
     if must_stay_drained || is_clean || !probe.database.healthy {
         return back_up_good_binary(context, probe).unwrap_or(Flow::Wait);
     }
-    // After a failed update, give the leader time to roll the node back before it serves again.
-    let update_failed = context.work().is_some_and(|work| {
-        let answer = match &work.phase {
-            Phase::Answered { answer, .. } => Some(answer),
-            _ => None,
-        };
-        work.past_commit_point && matches!(answer, Some(IntentResult::Failed { .. }))
-    });
-    // A database that came back unaided may fail again, so it must also stay healthy for that long.
-    let healthy_from_ms = match probe.manager.started_on_request {
-        true => context.memory.started_ms.unwrap_or(0),
-        false => context
-            .memory
-            .health
-            .healthy_since_ms()
-            .unwrap_or(context.now.ms),
-    };
-    let answered_at_ms = context.work().map_or(0, |work| work.since_ms);
-    if update_failed
-        && permits::is_plan_active(context)
-        && context.elapsed(healthy_from_ms.max(answered_at_ms)) < ROLLBACK_GRACE.0
-    {
+    if awaits_rollback(context, probe) {
         return Flow::Wait;
     }
     // Return to rotation, one action per call: finish the data checks, undrain, become ready.
@@ -256,13 +237,29 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     Flow::Wait
 }
 
+/// Whether a healthy node whose update has failed must stay out of rotation, because the leader may
+/// still roll it back.
+fn awaits_rollback(context: &StepContext, probe: &HealthProbe) -> bool {
+    // A database that came back unaided may fail again, so it must also stay healthy for that long.
+    let healthy_from_ms = if probe.manager.started_on_request {
+        context.memory.started_ms
+    } else {
+        context.memory.health.healthy_since_ms()
+    };
+    let healthy_from_ms = healthy_from_ms.unwrap_or(context.now.ms);
+    let answered_at_ms = context.work().map_or(0, |work| work.since_ms);
+    context.ledger.has_failed_after_commit_point()
+        && permits::is_plan_active(context)
+        && context.elapsed(healthy_from_ms.max(answered_at_ms)) < ROLLBACK_GRACE.0
+}
+
 /// Starts the database, once, if it is down after a failed update or rollback whose plan has
 /// ended.
 ///
 /// A database can ignore a stop, which fails the work, and then crash much later. The
 /// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
 fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
-    let is_abandoned = isolation::failed_after_commit_point(context)
+    let is_abandoned = context.ledger.has_failed_after_commit_point()
         && !permits::is_plan_active(context)
         && !isolation::is_in_unresolved_hard_fork(context);
     let is_startable = probe.process.is_none()

@@ -1,8 +1,8 @@
 //! The record of the database's latest runs on this host, in a plan or not (R31 in
 //! `docs/internals/invariants.md`). A *run* is one database process, from its start to its exit.
 //!
-//! The record is part of the ledger, the host's durable state. `exits` writes it, and two counts are
-//! derived from it:
+//! The record is part of the ledger, the host's durable state. `exits` and `effect_results` write it,
+//! and two counts are derived from it:
 //!
 //! | Count | Includes | Starts over |
 //! |---|---|---|

@@ -18,7 +18,7 @@ use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
 use super::part::StagingPart;
-use super::{data_checks, fallback, probes, reports, revert, work};
+use super::{data_checks, failure, fallback, probes, reports, revert};
 
 /// How long to wait for the installed binary's digest, which takes time to compute after the daemon
 /// starts.
@@ -55,7 +55,7 @@ pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &Heal
             let detail = "--back-up-data cannot be used with a database that replicates, because a restored \
                           member would lack writes that it has acknowledged; roll without it, \
                           and with --irreversible if the release changes the data format";
-            work::fail(context, Step::Staging, Class::StagingFailed, detail)
+            refuse(context, detail.to_owned())
         }
         StagingPart::Preflight => preflight(context, work, probe, target, *allow_drift),
         StagingPart::Fetch => fetch(context, work, target, url.as_ref(), *back_up_data),
@@ -80,55 +80,22 @@ fn preflight(
         context.request_probe();
         return Flow::Wait;
     }
+    // The daemon could not verify the next process either.
     if probes::serves_unobserved(context, probe) {
-        return work::fail(
-            context,
-            Step::Staging,
-            Class::StagingFailed,
-            probe.describe(),
-        );
+        return refuse(context, probe.describe());
     }
     if let Some(detail) = probe.manager.other_program.clone() {
-        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+        return refuse(context, detail);
     }
-    let observed = &probe.database;
     // Wait a limited time for the installed binary's digest.
-    if observed.installed.is_none() && context.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0 {
+    if probe.database.installed.is_none()
+        && context.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0
+    {
         context.request_probe();
         return Flow::Wait;
     }
-    // The installed binary must be the one that is running.
-    if observed.digest.is_some() && observed.digest != observed.installed && !allow_drift {
-        let describe_digest = |digest: Option<Digest>| {
-            digest.map_or("no file".to_owned(), |known_digest| known_digest.short())
-        };
-        let detail = format!(
-            "drift: {} is installed but {} is running; add `--allow-drift` to install this plan's \
-             binary, or run `aegis-updates status` to see how to start the installed one",
-            describe_digest(observed.installed),
-            describe_digest(observed.digest),
-        );
-        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
-    }
-    // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
-    // may have caused the stop. Both rollbacks and restart plans stage without a URL, and
-    // `intent.restart` tells them apart.
-    let has_no_url = matches!(work.intent.goal, Goal::Stage { url: None, .. });
-    let is_update_or_restart = work.intent.restart || !has_no_url;
-    if probe.manager.stopped_by_operator && probe.process.is_none() && is_update_or_restart {
-        let detail = format!(
-            "the database was stopped through {}; start it there, or exclude this node from the plan",
-            probe.manager.name
-        );
-        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
-    }
-    if let Some(detail) = probe.manager.query_error.clone() {
-        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
-    }
-    // The process manager must not have changes pending that a rollback could not undo.
-    if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
-        let detail = format!("{drift}; fix this or add `--allow-drift`");
-        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    if let Some(detail) = find_outside_change(work, probe, allow_drift) {
+        return refuse(context, detail);
     }
     if let Some(flow) = fallback::refuse_old_version(context, work, Step::Staging, target) {
         return flow;
@@ -148,10 +115,48 @@ fn preflight(
             "no binary to roll back to: {} and has never been seen healthy",
             probe.describe()
         );
-        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+        return refuse(context, detail);
     };
     reports::report(context, Report::Preflight { rollback_target });
     choose_next_part(context, work, probe, target)
+}
+
+fn refuse(context: &mut StepContext, detail: String) -> Flow {
+    failure::fail(context, Step::Staging, Class::StagingFailed, detail)
+}
+
+/// Describes a change made outside aegis-updates that a restart would override, or that a rollback could
+/// not undo (drift).
+fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> Option<String> {
+    let manager = &probe.manager;
+    let installed = probe.database.installed;
+    if let Some(running) = probe.database.digest
+        && installed != Some(running)
+        && !allow_drift
+    {
+        return Some(format!(
+            "drift: {} is installed but {} is running; add `--allow-drift` to install this plan's \
+             binary, or run `aegis-updates status` to see how to start the installed one",
+            installed.map_or("no file".to_owned(), |digest| digest.short()),
+            running.short(),
+        ));
+    }
+    // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
+    // may have caused the stop. Both rollbacks and restart plans stage without a URL.
+    let is_rollback =
+        matches!(work.intent.goal, Goal::Stage { url: None, .. }) && !work.intent.restart;
+    if manager.stopped_by_operator && probe.is_down() && !is_rollback {
+        return Some(format!(
+            "the database was stopped through {}; start it there, or exclude this node from the plan",
+            manager.name
+        ));
+    }
+    // A process manager that cannot be queried may hide such a change.
+    if let Some(error) = &manager.query_error {
+        return Some(error.clone());
+    }
+    let drift = manager.drift.as_ref().filter(|_| !allow_drift)?;
+    Some(format!("{drift}; fix this or add `--allow-drift`"))
 }
 
 /// Decides, after the preflight checks, whether the target still has to be fetched.
@@ -164,7 +169,8 @@ fn choose_next_part(
     let observed = &probe.database;
     // A restart plan keeps the current binary, so there is nothing to download. Nor is there for a
     // node that runs the target but is not verified, and so is restarted as well.
-    if work.intent.restart || probe.serves(target) && data_checks::is_comparison_due(context) {
+    let is_unverified_target = probe.serves(target) && data_checks::is_comparison_due(context);
+    if work.intent.restart || is_unverified_target {
         context.update_work(|work| work.progress.part = StagingPart::Rehearse.into());
         return Flow::Continue;
     }
@@ -177,7 +183,7 @@ fn choose_next_part(
             "the node already runs this binary, but {}",
             probe.describe()
         );
-        return work::fail(context, Step::Staging, Class::VersionMismatch, detail);
+        return failure::fail(context, Step::Staging, Class::VersionMismatch, detail);
     }
     context.update_work(|work| work.progress.part = StagingPart::Fetch.into());
     Flow::Continue
@@ -233,7 +239,7 @@ fn fetch(
 }
 
 fn fail_staging(context: &mut StepContext, failure: &Failure) -> Flow {
-    work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
+    failure::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
 }
 
 /// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do

@@ -1,8 +1,15 @@
-//! Follows the database's statement counters, and has them judged at the end of a roll's soak.
+//! Checks whether clients' SQL statements fail more often after an update than before it.
 //!
-//! The driver reads the counters whenever `Host::wants_statements` is true. The history up to the
-//! commit point becomes the baseline, which the ledger stores. It starts over in the soak, which
-//! follows the replay of the peers' writes. A canary is watched until the plan leaves it.
+//! The driver reads the database's statement counters whenever `Host::wants_statements` is true, and
+//! the differences between readings form a history. During an update:
+//!
+//! 1. The history up to the swap of the binary becomes the *baseline*, which the ledger stores.
+//! 2. The history starts over in the *soak*, the time for which the updated node must stay healthy. That
+//!    excludes the replay of the writes that peers sent during the restart.
+//! 3. At the end of the soak, the host compares the two and reports the *judgement*. The cluster pauses
+//!    the plan if the failures rose.
+//!
+//! A *canary*, one of the first nodes of a plan, is watched until the plan moves on to the other nodes.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -28,9 +35,10 @@ const RETRY_INTERVAL: Millis = Millis(1_000);
 /// How long a judgement waits for a current reading.
 const READ_WAIT: Millis = Millis(5_000);
 
-/// A point of an update that needs a reading without delay.
+/// A point of an update that needs a reading without delay, in the order in which they are reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Milestone {
+    /// The leader has assigned the update, so the baseline is needed.
     Granted,
     SoakStart,
     SoakEnd,
@@ -40,6 +48,7 @@ enum Milestone {
 /// The volatile state of the check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Tracker {
+    /// The database has statement counters.
     is_supported: bool,
     /// When the last attempt to read began, and the last successful one.
     attempted_ms: Option<u64>,
@@ -56,13 +65,19 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
+    /// Adds the statements since the last reading to the history, without the daemon's own.
+    ///
     /// `soaked` is the generation of an update that has reached its soak and awaits a judgement.
     fn record(&mut self, counters: Counters, process: Option<Process>, soaked: Option<Generation>) {
         let own = counters.own.minus(self.counters.own);
-        if soaked.is_some() && self.restarted_for != soaked {
+        let is_first_in_soak = soaked.is_some() && self.restarted_for != soaked;
+        // A new process counts from zero.
+        let continues_last_reading =
+            self.process == process && counters.all.total >= self.counters.all.total;
+        if is_first_in_soak {
             self.restarted_for = soaked;
             self.history = History::default();
-        } else if self.process == process && counters.all.total >= self.counters.all.total {
+        } else if continues_last_reading {
             self.history
                 .record(counters.all.minus(self.counters.all).minus(own));
         } else if soaked.is_none() {
@@ -70,9 +85,11 @@ impl Tracker {
             self.history = History::default();
             self.history.record(counters.all.minus(own));
         }
-        (self.counters, self.process) = (counters, process);
+        self.counters = counters;
+        self.process = process;
     }
 
+    /// Records a milestone, unless it or a later one has been reached.
     fn reach(&mut self, generation: Generation, milestone: Milestone, now_ms: u64) {
         if self.milestone < Some((generation, milestone)) {
             self.milestone = Some((generation, milestone));
@@ -80,16 +97,19 @@ impl Tracker {
         }
     }
 
+    /// Whether the counters have been read since the latest milestone.
     fn is_current(&self) -> bool {
         self.read_ms >= Some(self.milestone_ms)
     }
 
+    /// Whether a judgement should still wait for that reading.
     fn awaits_reading(&self, now_ms: u64) -> bool {
         self.is_supported
             && !self.is_current()
             && now_ms.saturating_sub(self.milestone_ms) < READ_WAIT.0
     }
 
+    /// Compares the statements since the start of the soak with `baseline`.
     fn judge(&self, generation: Generation, baseline: Baseline) -> Judgement {
         let is_counting = self.restarted_for == Some(generation);
         // A canary's earlier statements must not hide that it fails now.
@@ -122,6 +142,7 @@ impl Host {
         };
         let is_due =
             |at_ms: u64| at_ms < tracker.milestone_ms || now_ms.saturating_sub(at_ms) >= interval.0;
+        // These steps include the replay, whose statements are not counted.
         let is_restarting = matches!(
             self.ledger.step(),
             Some(Step::Restarting | Step::Verifying | Step::Rejoining)
@@ -138,6 +159,7 @@ impl Host {
     }
 }
 
+/// Returns for how long the plan wants this node to be watched.
 fn watch(memory: &Memory) -> Watch {
     memory
         .applied
@@ -146,15 +168,10 @@ fn watch(memory: &Memory) -> Watch {
 }
 
 const fn is_updated(work: &Work) -> bool {
-    matches!(
-        work.phase,
-        Phase::Answered {
-            answer: IntentResult::Updated { .. },
-            ..
-        }
-    )
+    matches!(work.answer(), Some(IntentResult::Updated { .. }))
 }
 
+/// Handles a reading of the counters whose request began at `at_ms`.
 pub(super) fn handle_reading(
     context: &mut StepContext,
     at_ms: u64,
@@ -177,38 +194,52 @@ pub(super) fn handle_reading(
 
 /// Stores the baseline, starts the soak's count and watches a canary. Runs after every input.
 pub(super) fn track(context: &mut StepContext) {
-    let (watch, now_ms) = (watch(context.memory), context.now.ms);
-    let tracker = &mut context.memory.statements;
+    let now_ms = context.now.ms;
     let Some(work) = &mut context.ledger.work else {
         return;
     };
-    // Once the operator has accepted a loss of tables, failing statements say nothing about the release.
-    let policy = work.intent.data_policy.as_ref();
-    if watch == Watch::Off
-        || !tracker.is_supported
-        || policy.is_some_and(|it| it.accepts(SQL))
-        || !matches!(work.intent.goal, Goal::Update { .. })
-    {
+    if !is_judged(context.memory, work) {
         return;
     }
+    let tracker = &mut context.memory.statements;
     let generation = work.intent.generation;
     if work.phase == Phase::At(Step::Soaking) {
         tracker.reach(generation, Milestone::SoakStart, now_ms);
     } else if !work.past_commit_point && !work.is_answered() {
         tracker.reach(generation, Milestone::Granted, now_ms);
+        // A restarted daemon keeps the stored baseline until it has a reading of its own.
         if tracker.read_ms.is_some() || work.statement_baseline.is_none() {
             work.statement_baseline = Some(tracker.history.baseline());
         }
-    } else if let Some(baseline) = work.statement_baseline.filter(|_| is_updated(work)) {
-        if watch != Watch::Canary {
-            tracker.reach(generation, Milestone::CanaryEnd, now_ms);
-        }
-        let is_final = watch != Watch::Canary && !tracker.awaits_reading(now_ms);
-        let judgement = tracker.judge(generation, baseline);
-        if is_final || judgement.verdict == Verdict::Rose {
-            work.statement_baseline = None;
-            reports::report(context, Report::Statements(judgement));
-        }
+    } else if is_updated(work)
+        && let Some(baseline) = work.statement_baseline
+    {
+        watch_canary(context, generation, baseline);
+    }
+}
+
+/// Whether the work is an update whose statements the plan wants judged.
+fn is_judged(memory: &Memory, work: &Work) -> bool {
+    // Once the operator has accepted a loss of tables, failing statements say nothing about the release.
+    let policy = work.intent.data_policy.as_ref();
+    let may_lose_tables = policy.is_some_and(|policy| policy.accepts(SQL));
+    let is_update = matches!(work.intent.goal, Goal::Update { .. });
+    is_update && watch(memory) != Watch::Off && memory.statements.is_supported && !may_lose_tables
+}
+
+/// Reports the last judgement of an updated canary, as soon as its failures rise or the plan moves on.
+fn watch_canary(context: &mut StepContext, generation: Generation, baseline: Baseline) {
+    let now_ms = context.now.ms;
+    let has_plan_moved_on = watch(context.memory) != Watch::Canary;
+    let tracker = &mut context.memory.statements;
+    if has_plan_moved_on {
+        tracker.reach(generation, Milestone::CanaryEnd, now_ms);
+    }
+    let is_final = has_plan_moved_on && !tracker.awaits_reading(now_ms);
+    let judgement = tracker.judge(generation, baseline);
+    if is_final || judgement.verdict == Verdict::Rose {
+        context.update_work(|work| work.statement_baseline = None);
+        reports::report(context, Report::Statements(judgement));
     }
 }
 
@@ -230,6 +261,7 @@ pub(super) fn conclude_soak(context: &mut StepContext, work: &Work) -> bool {
     if is_wanted {
         reports::report(context, Report::Statements(judgement));
     }
+    // Only a canary that has passed so far is judged again.
     if watch != Watch::Canary || judgement.verdict == Verdict::Rose {
         context.update_work(|work| work.statement_baseline = None);
     }

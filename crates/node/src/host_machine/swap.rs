@@ -2,7 +2,8 @@
 //! place, stop the old process and start the new one.
 //!
 //! Using the restart permit for the rename is the update's commit point: from then on, the work
-//! either runs to its reported result or is rolled back.
+//! either runs to its reported result or is rolled back. A *permit* is a short lease from the leader,
+//! which grants it only if its safety checks pass. In a *hard fork*, all nodes stop before any starts.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -23,7 +24,7 @@ use super::ledger::Work;
 use super::part::{Part, Progress, RestartPart, SwapPart};
 use super::permits::PermitStatus;
 use super::restore::RestoreStage;
-use super::{data_checks, drain, fallback, permits, reports, revert, work};
+use super::{data_checks, drain, failure, fallback, permits, reports, revert, work};
 
 /// The timeout for the peer query between stop and start. It is short because it adds to the
 /// downtime. A peer that misses it provides no baseline.
@@ -54,32 +55,23 @@ pub struct Restart {
 /// Installs the new binary: verifies the prepared file in this daemon process, obtains the restart
 /// permit and renames the file.
 pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
-    let Some(target_digest) = work.intent.goal.target_binary().map(|binary| binary.digest) else {
+    let Some(target_digest) = work.target_digest() else {
         return Flow::Wait;
     };
     if let Some(failure) = &work.progress.failure {
-        return work::fail_with_effect_error(context, Step::Swapping, Class::ApplyFailed, failure);
+        return failure::fail_with_effect_error(
+            context,
+            Step::Swapping,
+            Class::ApplyFailed,
+            failure,
+        );
     }
     let part = SwapPart::from(work.progress.part);
     if part == SwapPart::Done {
         return work::enter(context, Step::Restarting);
     }
     if work.past_commit_point {
-        // The daemon restarted or the lease expired during the swap. If the rename did not
-        // happen, the permit is unused and a new one is needed.
-        let Some(probe) = context.fresh_probe() else {
-            return Flow::Wait;
-        };
-        if probe.database.installed == Some(target_digest) {
-            return work::enter(context, Step::Restarting);
-        }
-        if probe.database.installed.is_some() {
-            context.ledger.binaries.swapped = false;
-            context.update_work(|work| work.past_commit_point = false);
-            return Flow::Continue;
-        }
-        context.request_probe();
-        return Flow::Wait;
+        return resume_swap(context, target_digest);
     }
     // Verify the prepared file, unless that is done or the binary is already installed.
     if part == SwapPart::VerifyFile {
@@ -104,7 +96,7 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
         PermitStatus::Waiting => Flow::Wait,
         // No node has stopped yet, so failing abandons the hard fork on all of them.
         PermitStatus::Expired { reason } if work.intent.hard_fork && !work.is_rollback() => {
-            work::fail(context, Step::Swapping, Class::Unreachable, reason)
+            failure::fail(context, Step::Swapping, Class::Unreachable, reason)
         }
         PermitStatus::Expired { reason } => {
             revert::revert_and_answer(context, IntentResult::GrantReturned { reason })
@@ -113,6 +105,24 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
             commit_swap(context, work, target_digest, not_after_ms)
         }
     }
+}
+
+/// Continues after the daemon restarted or the permit's lease expired during the swap. If the rename did
+/// not happen, the permit is unused and a new one is needed.
+fn resume_swap(context: &mut StepContext, target_digest: Digest) -> Flow {
+    let Some(probe) = context.fresh_probe() else {
+        return Flow::Wait;
+    };
+    if probe.database.installed == Some(target_digest) {
+        return work::enter(context, Step::Restarting);
+    }
+    if probe.database.installed.is_none() {
+        context.request_probe();
+        return Flow::Wait;
+    }
+    context.ledger.binaries.swapped = false;
+    context.update_work(|work| work.past_commit_point = false);
+    Flow::Continue
 }
 
 /// Passes the commit point: records the swap in the ledger, then renames within the permit's
@@ -142,7 +152,8 @@ fn commit_swap(
         .or(observed.and_then(|observed| observed.digest))
         .or(installed);
     context.update_work(|work| {
-        (work.past_commit_point, work.restart.previous_binary) = (true, previous_digest)
+        work.past_commit_point = true;
+        work.restart.previous_binary = previous_digest;
     });
     if work.intent.backup_to_restore.is_some() {
         context.ledger.binaries.awaiting_restore = Some(target_digest);
@@ -167,7 +178,7 @@ pub(super) fn drive_restarting(
     probe: &HealthProbe,
 ) -> Flow {
     let goal = &work.intent.goal;
-    let Some(target_digest) = goal.target_binary().map(|binary| binary.digest) else {
+    let Some(target_digest) = work.target_digest() else {
         return Flow::Wait;
     };
     if must_stop_again(context, work, probe, target_digest) {
@@ -206,11 +217,9 @@ pub(super) fn drive_restarting(
     }
 }
 
-/// Whether another binary was started while the daemon was down between a rollback's stop and its start,
-/// such as the release in a shared file. That process may have taken writes, so the data checks repeat too.
-///
-/// Only a daemon that has run no effect yet goes back, or a manager that always starts another binary
-/// would cause endless stops.
+/// Whether a rollback must repeat its stop, because another binary was started while the daemon was down
+/// between the stop and the start. That can be the release, if the service starts a file that other nodes
+/// share. The process may have taken writes, so the data checks repeat too.
 fn must_stop_again(
     context: &StepContext,
     work: &Work,
@@ -218,15 +227,13 @@ fn must_stop_again(
     target: Digest,
 ) -> bool {
     let part = RestartPart::from(work.progress.part);
-    let is_resumed = Some(context.memory.changed_ms) == context.memory.started_ms
-        && matches!(part, RestartPart::AskPeers | RestartPart::Start);
+    let is_after_stop = matches!(part, RestartPart::AskPeers | RestartPart::Start);
+    // Without this limit, a manager that always starts another binary would cause endless stops.
+    let has_run_no_effect = Some(context.memory.changed_ms) == context.memory.started_ms;
     let runs_other = probe.database.digest.is_some_and(|it| it != target);
-    let acts_alone = !work.intent.hard_fork && work.intent.backup_to_restore.is_none();
-    is_resumed
-        && runs_other
-        && probe.database.installed == Some(target)
-        && work.is_rollback()
-        && acts_alone
+    let is_installed = probe.database.installed == Some(target);
+    let is_own_rollback = work.is_rollback() && work.is_independent();
+    is_own_rollback && is_after_stop && has_run_no_effect && is_installed && runs_other
 }
 
 /// Stops the old process. A failed stop is ignored if the database is down anyway.
@@ -242,7 +249,8 @@ fn stop(
         return flow;
     }
     if let Some(failure) = &work.progress.failure {
-        // Without a new decision, the target would start on files that the other binary has written.
+        // The failure may be that of the repeated data checks. Without their decision, the target would
+        // start on files that another binary has written.
         let is_decided =
             work.restart.protection.is_some() || work.intent.checked_policy().is_none();
         return match context.fresh_probe() {
@@ -269,7 +277,7 @@ fn stop(
     if let Some(flow) = drain::revert_if_recovered(context, work) {
         return flow;
     }
-    // See `must_stop_again`.
+    // The data checks have normally run already. `must_stop_again` makes them due again.
     if let Some(flow) = data_checks::protect_data(context, work) {
         return flow;
     }
@@ -290,16 +298,9 @@ fn stop(
 /// installed but never started still gets its data-directory copy, without which it could not
 /// be rolled back.
 pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
-    let installs_digest = |work: &&Work| {
-        work.intent
-            .goal
-            .target_binary()
-            .is_some_and(|target_digest| target_digest.digest == digest)
-    };
-    let unstarted_work = context
-        .work()
-        .filter(|_| context.ledger.binaries.swapped)
-        .filter(installs_digest);
+    let is_first_start =
+        |work: &&Work| context.ledger.binaries.swapped && work.target_digest() == Some(digest);
+    let unstarted_work = context.work().filter(is_first_start);
     Effect::Start {
         digest,
         launch_config: LaunchConfig::Previous { plan: None },
@@ -316,6 +317,7 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
 fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(failure) = &work.progress.failure {
+        // The data checks have refused the target, which no retry changes.
         if failure.is_refusal {
             fallback::record_stopped_binary(context, work);
         }
@@ -329,7 +331,7 @@ fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow 
             PermitStatus::Granted { .. } => {}
             PermitStatus::Waiting => return Flow::Wait,
             PermitStatus::Expired { reason } if !work.is_rollback() => {
-                return work::fail(context, Step::Restarting, Class::Unreachable, reason);
+                return failure::fail(context, Step::Restarting, Class::Unreachable, reason);
             }
             // Start anyway, so that one unreachable host cannot keep the whole cluster down.
             PermitStatus::Expired { .. } => {}
@@ -338,6 +340,7 @@ fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow 
     context.run_for_work(planned_start(work, target_digest))
 }
 
+/// Builds the operation that starts the work's target.
 pub(super) fn planned_start(work: &Work, target_digest: Digest) -> Effect {
     let deadlines = &work.intent.deadlines;
     Effect::Start {
@@ -363,7 +366,7 @@ pub(super) fn planned_start(work: &Work, target_digest: Digest) -> Effect {
 
 fn fail_restart(context: &mut StepContext, failure: &Failure) -> Flow {
     let class = Class::LauncherActivationFailed;
-    work::fail_with_effect_error(context, Step::Restarting, class, failure)
+    failure::fail_with_effect_error(context, Step::Restarting, class, failure)
 }
 
 impl Work {

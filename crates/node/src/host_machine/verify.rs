@@ -26,7 +26,7 @@ use super::health_gate::{await_recent_probe, fail_health_check, fail_if_unhealth
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
 use super::part::{RejoinPart, SoakPart};
-use super::{data_checks, exits, statements, work};
+use super::{data_checks, exits, failure, statements, work};
 
 /// The interval between peer queries. Databases exchange heartbeats every few seconds.
 const PEER_QUERY_INTERVAL: Millis = Millis(500);
@@ -53,10 +53,11 @@ pub struct PeerEvidence {
 }
 
 impl Work {
-    /// Returns by how much the comparison starts ahead of the last but one health probe. Only its survey
-    /// of the files runs in that time, so it counts nothing before that probe would.
+    /// Returns the extra time by which the comparison of the data starts early, if it does.
     ///
-    /// A release gets one such attempt. A rollback needs none, because its probes follow each other closely.
+    /// A comparison normally starts while verification waits for its last probe. A release's first
+    /// comparison starts one probe interval sooner, and spends that time only on listing the files, so
+    /// it counts no record earlier. A rollback gains nothing, because its probes follow each other closely.
     pub fn comparison_lead(&self) -> Option<Millis> {
         let deadlines = &self.intent.deadlines;
         let is_first_attempt =
@@ -72,55 +73,70 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     // Require at least one, because zero would disable verification.
     let required_probes = deadlines.health_successes.max(1);
     if context.memory.health.good_probes() >= required_probes {
-        if let Some(flow) = data_checks::verify_data(context, work) {
-            return flow;
-        }
-        // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
-        // undrain.
-        let can_serve_early = probe.serves_alone && work.progress.failure.is_none();
-        if can_serve_early && !waits_for_others(context, work) {
-            if context.ledger.rotation.drained {
-                return context.run_for_work(Effect::Undrain);
-            }
-            context.set_ready(true);
-        }
-        return work::enter(context, Step::Rejoining);
+        return finish_verification(context, work, probe);
     }
-    // The comparison fills the wait for the last probes. It must not end before the last but one,
-    // because once it has passed, a rollback no longer restores the whole copy.
-    let probes_left = if work.comparison_lead().is_some() {
-        2
-    } else {
-        1
-    };
-    if context.memory.health.good_probes() >= required_probes.saturating_sub(probes_left).max(1)
-        && data_checks::is_comparison_due(context)
+    if may_compare_early(context, work, required_probes)
         && let Some(flow) = data_checks::verify_data(context, work)
     {
         return flow;
     }
     // Not verified yet. Fail early on repeated crashes or on a consistently wrong version.
     if let Some(detail) = exits::verification_failure(context, work, probe) {
-        return work::fail(context, Step::Verifying, Class::HealthGateFailed, detail);
+        return failure::fail(context, Step::Verifying, Class::HealthGateFailed, detail);
     }
     if context.memory.health.wrong_versions() >= required_probes {
-        let expected_version = work
-            .intent
-            .goal
-            .target_binary()
-            .map(|binary| binary.version.as_str());
-        let detail = match (probe.database.version.as_deref(), expected_version) {
-            (Some(reported), Some(expected_version)) => {
-                format!(
-                    "the database reports version {reported}, but the plan expects {expected_version}"
-                )
-            }
-            _ => probe.describe(),
-        };
-        return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
+        let detail = describe_wrong_version(work, probe);
+        return failure::fail(context, Step::Verifying, Class::VersionMismatch, detail);
     }
+    wait_or_time_out(context, work, probe)
+}
+
+/// Completes the data checks of a healthy database, and moves on to `Rejoining`.
+fn finish_verification(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    if let Some(flow) = data_checks::verify_data(context, work) {
+        return flow;
+    }
+    // Return to rotation early if the database needs no peers. `Rejoining` retries a failed undrain.
+    let can_serve_early = probe.serves_alone && work.progress.failure.is_none();
+    if can_serve_early && !waits_for_others(context, work) {
+        if context.ledger.rotation.drained {
+            return context.run_for_work(Effect::Undrain);
+        }
+        context.set_ready(true);
+    }
+    work::enter(context, Step::Rejoining)
+}
+
+/// Whether the data is compared while verification waits for its last probes, which shortens the time
+/// out of rotation.
+///
+/// The comparison must not end before the second-to-last probe. Once it has passed, a rollback no longer
+/// restores the whole copy of the data.
+fn may_compare_early(context: &StepContext, work: &Work, required_probes: u32) -> bool {
+    let probes_left = if work.comparison_lead().is_some() {
+        2
+    } else {
+        1
+    };
+    let probes_needed = required_probes.saturating_sub(probes_left).max(1);
+    context.memory.health.good_probes() >= probes_needed && data_checks::is_comparison_due(context)
+}
+
+fn describe_wrong_version(work: &Work, probe: &HealthProbe) -> String {
+    match (&probe.database.version, work.intent.goal.target_binary()) {
+        (Some(reported), Some(target)) => {
+            let expected = &target.version;
+            format!("the database reports version {reported}, but the plan expects {expected}")
+        }
+        _ => probe.describe(),
+    }
+}
+
+/// Waits for further probes, or fails the work if the verify timeout has passed.
+fn wait_or_time_out(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
     // The timeout starts again after each data check, whose time and load are not the release's
-    // fault (R14). `verify_data` limits their repetition.
+    // fault. `verify_data` limits their repetition.
     let own_ms = context.memory.changed_ms.saturating_sub(work.since_ms);
     let timeout = Millis(deadlines.verify.0.saturating_add(own_ms));
     if context.elapsed(work.since_ms) < timeout.0 {
@@ -139,9 +155,9 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
         format_duration(timeout.0)
     );
     if context.memory.health.wrong_versions() > 0 {
-        return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
+        return failure::fail(context, Step::Verifying, Class::VersionMismatch, detail);
     }
-    let detail = work::add_timeout_flag_if_running(context, detail, "--verify-deadline");
+    let detail = failure::add_timeout_flag_if_running(context, detail, "--verify-deadline");
     fail_health_check(context, Step::Verifying, probe, detail)
 }
 
@@ -159,40 +175,17 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
         RejoinPart::AwaitPeers if probe.replication.is_some() => {
             await_catch_up(context, work, probe, timed_out)
         }
-        // Otherwise wait until a peer sees the node. A rollback does not wait.
-        RejoinPart::AwaitPeers if matches!(work.intent.goal, Goal::Rollback { .. }) => {
-            accept_own_health(context)
-        }
-        // If no peer lists this node at all, stop waiting and rely on the node's own health.
-        RejoinPart::AwaitPeers
-            if !is_listed_by_any_peer(work.peers.baselines.as_ref())
-                && (timed_out
-                    || context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
-                        && has_peer_baseline(work)) =>
-        {
-            accept_own_health(context)
-        }
-        RejoinPart::AwaitPeers if timed_out => {
-            let detail = match &work.progress.failure {
-                Some(failure) => format!("failed to query any peer: {}", failure.detail),
-                None => "no healthy peer saw this database rejoin".to_owned(),
-            };
-            let detail = work::add_timeout_flag_if_running(context, detail, "--rejoin-deadline");
-            work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
-        }
-        RejoinPart::AwaitPeers => {
-            context.memory.retry_at_ms = context.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
-            context.run_for_work(Effect::AskPeers {
-                timeout: PEERS_TIMEOUT,
-            })
-        }
+        RejoinPart::AwaitPeers => await_peer_contact(context, work, timed_out),
         // Undrain, with retries until the step's timeout.
         RejoinPart::Undrain if waits_for_others(context, work) => Flow::Wait,
         RejoinPart::Undrain if !context.ledger.rotation.drained => return_to_rotation(context),
         RejoinPart::Undrain => match &work.progress.failure {
-            Some(failure) if timed_out => {
-                work::fail_with_effect_error(context, Step::Rejoining, Class::RejoinFailed, failure)
-            }
+            Some(failure) if timed_out => failure::fail_with_effect_error(
+                context,
+                Step::Rejoining,
+                Class::RejoinFailed,
+                failure,
+            ),
             Some(_) => context.retry_after(UNDRAIN_RETRY_INTERVAL),
             None => context.run_for_work(Effect::Undrain),
         },
@@ -205,6 +198,31 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
         }
         RejoinPart::Settle => work::enter(context, Step::Soaking),
     }
+}
+
+/// Asks the peers repeatedly, until one of them has seen the new process. A rollback does not wait.
+fn await_peer_contact(context: &mut StepContext, work: &Work, timed_out: bool) -> Flow {
+    if matches!(work.intent.goal, Goal::Rollback { .. }) {
+        return accept_own_health(context);
+    }
+    // If no peer lists this node at all, stop waiting and rely on the node's own health.
+    let peers_had_time =
+        has_peer_baseline(work) && context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0;
+    if !is_listed_by_any_peer(work.peers.baselines.as_ref()) && (timed_out || peers_had_time) {
+        return accept_own_health(context);
+    }
+    if timed_out {
+        let detail = match &work.progress.failure {
+            Some(failure) => format!("failed to query any peer: {}", failure.detail),
+            None => "no healthy peer saw this database rejoin".to_owned(),
+        };
+        let detail = failure::add_timeout_flag_if_running(context, detail, "--rejoin-deadline");
+        return failure::fail(context, Step::Rejoining, Class::RejoinFailed, detail);
+    }
+    context.memory.retry_at_ms = context.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
+    context.run_for_work(Effect::AskPeers {
+        timeout: PEERS_TIMEOUT,
+    })
 }
 
 /// Waits until the database has caught up with its replication group. At the timeout an update
@@ -230,9 +248,9 @@ fn await_catch_up(
             let detail = format!("the database did not catch up within {timeout}: {why}");
             let detail = match outside_cause(context, probe) {
                 Some(cause) => format!("{detail}; {cause}"),
-                None => work::add_timeout_flag_if_running(context, detail, "--rejoin-deadline"),
+                None => failure::add_timeout_flag_if_running(context, detail, "--rejoin-deadline"),
             };
-            work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
+            failure::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
         }
     }
 }
@@ -364,7 +382,7 @@ fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
         .saturating_mul(CHECK_RETRY_INTERVAL.0);
     let grace = work.intent.deadlines.health_grace;
     if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
-        return work::fail_with_effect_error(
+        return failure::fail_with_effect_error(
             context,
             Step::Soaking,
             Class::HealthGateFailed,

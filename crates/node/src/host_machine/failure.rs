@@ -1,0 +1,174 @@
+//! Ends the host's current work with a failure: chooses the failure's class and writes its message.
+//!
+//! The class tells the leader what went wrong. `HealthGateFailed` and `LauncherActivationFailed` (the
+//! database did not start) blame the release, and can quarantine it, which blocks further rolls of it.
+//! This module replaces them if the daemon or changed settings may be the cause.
+//!
+//! The *commit point* is the rename of the new binary into place.
+
+use aegis_updates_model::base::failure::Class;
+use aegis_updates_model::fleet::observation::{IntentResult, Report};
+use aegis_updates_model::plans::outlook::Outlook;
+use aegis_updates_model::plans::progress::Step;
+
+use super::context::{Flow, StepContext};
+use super::input::{Failure, FailureKind};
+use super::ledger::Work;
+use super::part::{Part, RestartPart};
+use super::{fence, reports, revert};
+
+/// Fails the work. Before the commit point, the node is reverted first. After it, the host
+/// changes nothing more and waits for a rollback.
+pub(super) fn fail(
+    context: &mut StepContext,
+    step: Step,
+    class: Class,
+    detail: impl Into<String>,
+) -> Flow {
+    // A rollback that fails to start may get one more attempt, without the host's firewall rules.
+    if let Some(flow) = fence::step_aside(context, step, class) {
+        return flow;
+    }
+    fence::compare_failed_starts(context, step, class);
+    let detail = detail.into();
+    let (reported, detail) = match suspect_settings(context, class) {
+        Some((settings, blameless)) => (blameless, format!("{detail}; {settings}")),
+        None => (class, detail),
+    };
+    let answer = IntentResult::Failed {
+        step,
+        class: reported,
+        detail: add_log_hint(context, class, detail),
+    };
+    if context.work().is_some_and(|work| work.past_commit_point) {
+        let outlook = will_fall_back(context, class).then_some(Outlook::FallsBack);
+        reports::report_answer(context, answer);
+        reports::attach_outlook(context, outlook);
+        return Flow::Continue;
+    }
+    revert::revert_and_answer(context, answer)
+}
+
+/// If changed settings may have caused a failure of the new process, returns their description and a
+/// class that does not quarantine the release.
+fn suspect_settings(context: &StepContext, class: Class) -> Option<(String, Class)> {
+    let probe = context.memory.probe.as_ref()?;
+    let settings = probe.manager.changed_settings.clone()?;
+    let work = context.work().filter(|work| work.past_commit_point)?;
+    let blameless = match class {
+        Class::HealthGateFailed | Class::RejoinFailed => Class::RejoinFailed,
+        Class::LauncherActivationFailed => Class::ApplyFailed,
+        _ => return None,
+    };
+    let can_quarantine = !work.is_rollback() && !work.intent.restart;
+    Some((settings, if can_quarantine { blameless } else { class }))
+}
+
+/// Whether the database failed to start or to become healthy. After a failed restore, it was never
+/// started.
+fn has_process_failed(context: &StepContext, class: Class) -> bool {
+    matches!(
+        class,
+        Class::HealthGateFailed | Class::LauncherActivationFailed
+    ) && context.ledger.binaries.awaiting_restore.is_none()
+}
+
+/// Whether the host will undo this failed rollback, and reinstall the binary that worked. See `fallback`.
+fn will_fall_back(context: &StepContext, class: Class) -> bool {
+    let (Some(probe), Some(work)) = (&context.memory.probe, context.work()) else {
+        return false;
+    };
+    let has_working_binary = work.past_commit_point && work.restart.working_binary.is_some();
+    has_process_failed(context, class) && !probe.responds() && has_working_binary
+}
+
+/// If the database failed to start or to become healthy, adds what the host does next, the cause of
+/// the exit and a pointer to the database's log.
+fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
+    let manager = match &context.memory.probe {
+        Some(probe) if has_process_failed(context, class) => &probe.manager,
+        _ => return detail,
+    };
+    let mut parts = vec![detail];
+    if will_fall_back(context, class) {
+        parts.push("the host will try to reinstall the binary that worked".to_owned());
+    }
+    // A failed start already includes its own, newer description.
+    if class == Class::HealthGateFailed {
+        parts.extend(manager.failure.clone());
+    }
+    if !manager.log_hint.is_empty() {
+        parts.push(format!("database log: {}", manager.log_hint));
+    }
+    parts.join("; ")
+}
+
+/// Fails the work because an effect failed. A full disk overrides `class`, because it is the
+/// more useful diagnosis. The daemon's own failure never has a class that quarantines the release.
+pub(super) fn fail_with_effect_error(
+    context: &mut StepContext,
+    step: Step,
+    class: Class,
+    failure: &Failure,
+) -> Flow {
+    // A failed rollback quarantines nothing, and `fallback` depends on its class.
+    let spares_release = failure.is_own && !context.work().is_some_and(Work::is_rollback);
+    let class = match class {
+        _ if failure.kind == FailureKind::DiskFull => Class::DiskFull,
+        Class::HealthGateFailed | Class::LauncherActivationFailed if spares_release => {
+            Class::ApplyFailed
+        }
+        class => class,
+    };
+    let flag = context
+        .work()
+        .and_then(|it| timeout_flag(step, it.progress.part));
+    let detail = match flag.filter(|_| failure.kind == FailureKind::TimedOut) {
+        Some(flag) => add_timeout_flag(context, failure.detail.clone(), flag),
+        None => failure.detail.clone(),
+    };
+    report_required_options(context, failure);
+    fail(context, step, class, detail)
+}
+
+/// If the data checks have refused an operator's command, reports the options with which they would
+/// proceed. An automatic rollback has no such command.
+fn report_required_options(context: &mut StepContext, failure: &Failure) {
+    let policy = context.work().and_then(|it| it.intent.data_policy.as_ref());
+    let is_automatic = policy.is_some_and(|it| it.recovery);
+    if !is_automatic && let Some(finding) = failure.required_options.as_deref() {
+        reports::report(context, Report::data(vec![finding.clone()], false));
+    }
+}
+
+/// Returns the command-line flag that limits the effect of this part, if there is one.
+fn timeout_flag(step: Step, part: Part) -> Option<&'static str> {
+    match step {
+        Step::Staging => Some("--staging-deadline"),
+        Step::Draining => Some("--drain-timeout"),
+        Step::Restarting if RestartPart::from(part) == RestartPart::Stop => Some("--stop-timeout"),
+        Step::Restarting => Some("--start-timeout"),
+        _ => None,
+    }
+}
+
+/// Names the flag that raises a timeout, except in a rollback, whose command has no such flags.
+fn add_timeout_flag(context: &StepContext, detail: String, flag: &str) -> String {
+    if context.work().is_some_and(Work::is_rollback) {
+        return detail;
+    }
+    format!("{detail}; to allow more time, raise {flag}")
+}
+
+/// Like `add_timeout_flag`, but not for a database that has exited, which more time does not help.
+pub(super) fn add_timeout_flag_if_running(
+    context: &StepContext,
+    detail: String,
+    flag: &str,
+) -> String {
+    let probe = context.memory.probe.as_ref();
+    if probe.is_some_and(|it| it.is_down() || context.memory.has_crashed(it)) {
+        return detail;
+    }
+    add_timeout_flag(context, detail, flag)
+}
