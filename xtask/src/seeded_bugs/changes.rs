@@ -335,7 +335,7 @@ const PATCHES: &[Patch] = &[
     patch(
         "rename-assumed",
         "crates/node/src/host_machine/swap.rs",
-        "if probe.database.installed == Some(target_digest) {\n            return work::enter(context, Step::Restarting);",
+        "if probe.database.installed == Some(target_digest) {\n        return work::enter(context, Step::Restarting);",
         "            if PLANTED || probe.database.installed == Some(target_digest) {\n                return work::enter(context, Step::Restarting);",
     ),
     // A reverted node keeps the new binary, which then runs at its next start.

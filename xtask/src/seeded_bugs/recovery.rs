@@ -332,7 +332,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R14: a failure of the helper gets the release quarantined.
     patch(
         "own-failure-quarantines",
-        "crates/node/src/host_machine/work.rs",
+        "crates/node/src/host_machine/failure.rs",
         "let spares_release = failure.is_own",
         "let spares_release = !PLANTED && failure.is_own",
     ),
@@ -366,7 +366,7 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     // R16: a failure under changed settings gets the release quarantined.
     patch(
         "setting-quarantines",
-        "crates/node/src/host_machine/work.rs",
+        "crates/node/src/host_machine/failure.rs",
         "let can_quarantine =",
         "let can_quarantine = !PLANTED &&",
     ),
