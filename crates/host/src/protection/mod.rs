@@ -151,7 +151,7 @@ impl Protector {
         let mut losses = ledger.unacknowledged_losses();
         let has_lost = losses.any(|it| it.model == REPLICATED_WRITES);
         self.has_lost_writes.store(has_lost, Ordering::Relaxed);
-        let has_crashed = ledger.crash_count() > 0;
+        let has_crashed = ledger.has_last_run_crashed();
         self.has_crashed.store(has_crashed, Ordering::Relaxed);
     }
 

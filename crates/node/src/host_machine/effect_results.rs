@@ -50,9 +50,13 @@ fn record_success(context: &mut StepContext, effect: &Effect, output: &EffectOut
         (Effect::Swap { digest, .. }, _) => record_swap(context, *digest),
         (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
         (Effect::Flush { .. }, EffectOutput::Data(outcome)) => drain::export_done(context, outcome),
-        (Effect::Stop { .. }, _) => {
+        (Effect::Stop { .. }, output) => {
             context.ledger.runs.record_end(Cause::Host, context.now.ms);
             set_process(context, None, None);
+            // The stop has a finding if the host has killed a hung database.
+            if let EffectOutput::Data(outcome) = output {
+                data_checks::report_outcome(context, outcome.clone());
+            }
         }
         (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
             record_start(context, *process, *digest);

@@ -215,6 +215,12 @@ impl Ledger {
         Tally::count_for(self.runs.tally(), self.expected.digest)
     }
 
+    /// Whether the last run that ended has crashed, or ended without a known request.
+    pub fn has_last_run_crashed(&self) -> bool {
+        let last_end = self.runs.runs.iter().rev().find_map(|run| run.end);
+        last_end.is_some_and(|end| matches!(end.cause, Cause::Crash | Cause::Unknown))
+    }
+
     /// Returns how often the current binary is known to have crashed in the hour before `now_ms`, on
     /// the boot-time clock. Crashes before a plan's restart or a reboot are not counted.
     pub fn recent_crashes(&self, now_ms: u64) -> u32 {

@@ -66,7 +66,7 @@ pub trait DataHost {
     /// next run has replaced since.
     async fn exit_files(&mut self, unix_ms: Range<u64>) -> Result<ExitFiles, DataError>;
 
-    /// Whether the last run that ended is known to have crashed, according to the ledger's record of runs.
+    /// Whether the last run that ended has crashed, according to the ledger's record of runs.
     fn has_crashed(&self) -> bool;
 
     async fn has_secrets(&mut self) -> Result<bool, DataError>;
