@@ -1,7 +1,14 @@
-//! Decides whether a model that the old binary cannot read can be converted for it.
+//! Decides whether a *model* (a kind of data) that an older binary cannot read can be converted for it.
+//! A rollback or a downgrade then keeps the model, instead of losing it or its latest changes.
 //!
-//! The binary that wrote the data exports it into a copy of its own, in a form that every version
-//! reads. That copy is used only if the old binary reads the same IDs and values from it in a trial.
+//! 1. The *writer*, the binary that wrote the files, exports the model in a form that every version
+//!    reads. The export is stored as a copy of the data that holds only this model.
+//! 2. The export must be complete.
+//! 3. The *target*, the older binary, runs on the export in a *trial*. It must read the same IDs and
+//!    values.
+//!
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
 use std::collections::BTreeMap;
 
@@ -11,23 +18,25 @@ use aegis_updates_model::data::{
 
 use crate::data::evidence::{Facts, Question, Situation, Stop};
 
+/// The results of converting each model that the target cannot read.
 #[derive(Default)]
 pub(super) struct Conversions {
     /// The restore that installs each converted model.
     pub proven: BTreeMap<String, Restore>,
-    /// The models that another attempt may convert, unless `--accept-loss` names them.
+    /// The models whose export was interrupted, so that another attempt may convert them. A model whose
+    /// loss the operator has accepted is left out.
     pub interrupted: Vec<(String, DataError)>,
 }
 
 impl Conversions {
-    pub(crate) fn of(facts: &Facts, unreadable: &[Loss]) -> Result<Self, Stop> {
+    /// Tries to convert every model in `unreadable`.
+    pub(crate) fn ask_for(facts: &Facts, unreadable: &[Loss]) -> Result<Self, Stop> {
         let mut conversions = Self::default();
         for model in models_of(unreadable) {
-            match convert(facts, &model)? {
+            match ask_to_convert(facts, &model)? {
                 Outcome::Proven(restore) => {
                     conversions.proven.insert(model, *restore);
                 }
-                // The name is enough here, because `other-files` covers no convertible model.
                 Outcome::Interrupted(why) if !facts.task.policy.accepts(&model) => {
                     conversions.interrupted.push((model, why));
                 }
@@ -37,78 +46,92 @@ impl Conversions {
         Ok(conversions)
     }
 
-    /// Returns the losses that no conversion prevents. The export comes from the live process, so
-    /// it has the unsaved records too.
+    /// Returns the losses that no conversion prevents. A conversion also keeps the records that are not
+    /// saved yet, because a running database is exported directly.
     pub(crate) fn remaining(&self, mut losses: Vec<Loss>) -> Vec<Loss> {
         losses.retain(|loss| !self.proven.contains_key(&loss.model));
         losses
     }
 }
 
+/// The result of converting one model.
 pub(super) enum Outcome {
+    /// This restore installs the export, which the target has read correctly.
     Proven(Box<Restore>),
-    /// Another attempt may succeed.
+    /// The export did not finish. Another attempt may succeed.
     Interrupted(DataError),
     Impossible,
 }
 
-pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
-    let (target, writer) = (facts.task.target, facts.writer);
-    if !facts.layout.convertible.contains(model) || target == writer {
+/// Asks for the export of one model, and then for the trial that proves it.
+pub(super) fn ask_to_convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
+    if !facts.layout.convertible.contains(model) || facts.task.target == facts.writer {
         return Ok(Outcome::Impossible);
     }
-    let Converted { copy, reading } = match facts.answers.conversions.get(model) {
+    let export = match facts.answers.conversions.get(model) {
         None => return Err(Stop::Ask(Question::Convert(model.to_owned()))),
-        Some(Ok(converted)) if is_complete(facts, model, &converted.reading)? => converted,
         Some(Err(why)) if why.is_interruption() => return Ok(Outcome::Interrupted(why.clone())),
-        // The export is incomplete, or has failed for good.
-        Some(_) => return Ok(Outcome::Impossible),
+        Some(Err(_)) => return Ok(Outcome::Impossible),
+        Some(Ok(export)) => export,
     };
-    // If the writer had to be started for the export, it must show that a start changes nothing.
-    let mut trial = Trial::new(&Files::Copy(copy.clone()), &[target]);
-    if facts.counted().is_none() {
-        trial.binaries.push(writer);
+    if !is_complete(facts, model, &export.reading)? {
+        return Ok(Outcome::Impossible);
     }
+    ask_for_proof(facts, model, export)
+}
+
+/// Asks for the target's trial on the export, and compares its records with the exported ones.
+fn ask_for_proof(facts: &Facts, model: &str, export: &Converted) -> Result<Outcome, Stop> {
+    let mut trial = Trial::new(&Files::Copy(export.copy.clone()), &[facts.task.target]);
     trial.digests.insert(model.to_owned());
-    let [by_target, by_writer] = facts.trial(trial)?.readings();
-    let equals_export = |read: &Reading| reading.has_same_records(model, read);
-    let is_stable = facts.counted().is_some() || by_writer.is_ok_and(equals_export);
-    if !is_stable || !by_target.is_ok_and(equals_export) {
+    // Without a live database, the writer was started on a scratch copy for the export. That start may
+    // have changed the records, so the writer must show that another start does not.
+    let is_from_live = facts.counted().is_some();
+    if !is_from_live {
+        trial.binaries.push(facts.writer);
+    }
+    let [by_target, by_writer] = facts.ask_for_trial(trial)?.readings();
+    let equals_export = |read: &Reading| export.reading.has_same_records(model, read);
+    let is_writer_stable = is_from_live || by_writer.is_ok_and(equals_export);
+    if !is_writer_stable || !by_target.is_ok_and(equals_export) {
         return Ok(Outcome::Impossible);
     }
     let expected = by_target.ok().cloned();
-    let restore = Restore::of_models(copy, [model.to_owned()].into(), expected);
+    let restore = Restore::of_models(&export.copy, [model.to_owned()].into(), expected);
     Ok(Outcome::Proven(Box::new(restore)))
 }
 
 /// Whether the writer has exported all that the node should hold. A conversion would otherwise make
 /// the writer's own loss permanent.
 fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, Stop> {
-    let is_verified = match &facts.situation {
-        Situation::Verified | Situation::Fenced { .. } => true,
-        Situation::Exposed { missing, suspect } => {
-            let earlier = facts.earlier.as_ref();
-            missing.iter().all(|loss| loss.model != model)
-                && !suspect.contains(model)
-                && earlier.is_some_and(|it| it.loss(model, exported).is_none())
+    // A binary that has not passed the checks after its start must export at least the last verified
+    // counts, and no attempt of this restart may have lacked records of the model.
+    if let Situation::Exposed { missing, suspect } = &facts.situation {
+        let was_lacking = missing.iter().any(|loss| loss.model == model) || suspect.contains(model);
+        let verified = facts.earlier.as_ref();
+        let has_verified_counts = verified.is_some_and(|it| it.loss(model, exported).is_none());
+        if was_lacking || !has_verified_counts {
+            return Ok(false);
         }
-    };
+    }
     // A writer that was started for the export may have dropped the model at that start, so an empty
     // export is trusted only from the live process.
-    Ok(is_verified
-        && (facts.counted().is_some() || exported.has_records(model))
-        && reads_all_files(facts, model, facts.counted().unwrap_or(exported))?)
+    if facts.counted().is_none() && !exported.has_records(model) {
+        return Ok(false);
+    }
+    reads_all_files(facts, model, facts.counted().unwrap_or(exported))
 }
 
-/// Whether the writer reads every file of the model, apart from those that were unreadable before
-/// the roll. The conversion leaves those as they are.
+/// Whether the `writer` reading has records from every file of the model, apart from the files that
+/// were already unreadable before the update. The conversion leaves those as they are.
 fn reads_all_files(facts: &Facts, model: &str, writer: &Reading) -> Result<bool, Stop> {
+    // An empty earlier reading excuses no file.
     if writer.reads_all_files(model, &Reading::default()) {
         return Ok(true);
     }
     let Some(copy) = facts.targets_copy(CopyKind::BeforeUpdate) else {
         return Ok(false);
     };
-    let before = facts.target_alone(&Files::Copy(copy.clone()))?;
+    let before = facts.ask_what_target_reads(&Files::Copy(copy.clone()))?;
     Ok(before.is_ok_and(|before| writer.reads_all_files(model, before)))
 }

@@ -1,4 +1,7 @@
-//! Decides which copies of the data directory to delete. A copy holds records that users have since
+//! Decides which copies of the data directory to delete after a successful restart.
+//!
+//! The host copies a node's files before each start, and labels the copy with the binary that wrote
+//! them. A rollback to that binary restores from it. A copy also holds records that users have since
 //! erased, so it is kept only while it has a use.
 
 use std::collections::BTreeSet;
@@ -6,22 +9,23 @@ use std::collections::BTreeSet;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, Retained};
 
-/// Allows two consecutive updates to both be rolled back.
+/// How many previous binaries keep their copies. Two consecutive updates can then both be rolled back.
 const BINARIES_KEPT: usize = 2;
 
-/// The binaries that a verified node can still return to.
+/// Determines the binaries to which a node can still roll back.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reachable {
     pub running: Digest,
+    /// The binary to which a rollback of the latest update returns.
     pub rollback_target: Option<Digest>,
-    /// The running binary came from an irreversible update, so there are none.
+    /// The running binary came from an irreversible update, so no rollback is possible.
     pub is_irreversible: bool,
 }
 
-/// Returns the copies to delete, newest first. Call it only for a verified node, whose restart needs
-/// no copy any more. These copies stay:
+/// Returns the copies to delete, newest first. Call it only once the node's data has passed the checks
+/// after its restart, because the restart needs its copies until then. These copies stay:
 ///
-/// - Every copy in `retained`.
+/// - Every copy in `retained`, which may hold records that the node lacks.
 /// - The newest `Replaced` copy, with which an operator can undo the last restore.
 /// - The newest copy from before a restart of the running binary.
 /// - For the rollback target and the two latest binaries other than the running one, the newest
@@ -34,27 +38,33 @@ pub(crate) fn unusable(
     let mut copies: Vec<&CopyInfo> = copies.iter().collect();
     copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
     let newest_replaced = copies.iter().find(|copy| copy.kind == CopyKind::Replaced);
-    let newest_own = copies
+    let newest_of_running = copies
         .iter()
         .find(|copy| copy.kind == CopyKind::BeforeUpdate && copy.binary == Some(reachable.running));
-    let mut kept = BTreeSet::new();
-    let mut is_usable = |copy: &CopyInfo| match (copy.kind, copy.binary) {
-        (CopyKind::Replaced, _) => newest_replaced.is_some_and(|newest| newest.id == copy.id),
-        (_, Some(binary)) if binary != reachable.running && !reachable.is_irreversible => {
-            let binaries: BTreeSet<Digest> = kept.iter().map(|(binary, _)| *binary).collect();
-            let is_wanted = binaries.len() < BINARIES_KEPT
-                || binaries.contains(&binary)
-                || reachable.rollback_target == Some(binary);
-            // `insert` returns false if a newer copy already serves the same kind of rollback.
-            is_wanted && kept.insert((binary, copy.kind == CopyKind::WholeDirectory))
+    // The copies that are kept for a rollback so far: the binary of each, and whether it is a
+    // `--back-up-data` copy.
+    let mut kept: BTreeSet<(Digest, bool)> = BTreeSet::new();
+    let mut unusable = Vec::new();
+    for copy in &copies {
+        let is_usable = match (copy.kind, copy.binary) {
+            (CopyKind::Replaced, _) => newest_replaced.is_some_and(|newest| newest.id == copy.id),
+            (kind, Some(binary)) if binary != reachable.running && !reachable.is_irreversible => {
+                let kept_binaries = BTreeSet::from_iter(kept.iter().map(|(binary, _)| *binary));
+                let is_wanted = kept_binaries.len() < BINARIES_KEPT
+                    || kept_binaries.contains(&binary)
+                    || reachable.rollback_target == Some(binary);
+                // `insert` returns false if a newer copy already serves the same kind of rollback.
+                is_wanted && kept.insert((binary, kind == CopyKind::WholeDirectory))
+            }
+            // No rollback leads to the running binary, past an irreversible update, or to an unknown
+            // binary. Only `restart --restore-copy` can use such a copy.
+            _ => newest_of_running.is_some_and(|newest| newest.id == copy.id),
+        };
+        if !is_usable && !retained.contains_key(&copy.id) {
+            unusable.push(copy.id.clone());
         }
-        // No rollback leads to the running binary, past an irreversible update, or to an unknown binary.
-        // Only a restore can use such a copy.
-        (_, Some(_) | None) => newest_own.is_some_and(|newest| newest.id == copy.id),
-    };
-    let unusable = copies.iter().filter(|copy| !is_usable(copy));
-    let unusable = unusable.filter(|copy| !retained.contains_key(&copy.id));
-    unusable.map(|copy| copy.id.clone()).collect()
+    }
+    unusable
 }
 
 #[cfg(test)]

@@ -1,73 +1,101 @@
-//! Proposes an update or a restart. No model returns to an older state.
+//! Proposes an update or a plain restart, and lists the data that it would lose.
+//!
+//! The evidence comes from a *trial*, which runs the *target* (the binary to start) on a scratch copy
+//! of the data. A plan decides twice: in the *rehearsal* while the node serves, and after the drain.
 //!
 //! | Case, in order | Trial | Losses |
 //! |---|---|---|
 //! | `--skip-rehearsal`, and no conversion is at stake | No | Those that are already known |
-//! | The rehearsal still applies | No | None |
+//! | After the drain, the rehearsal still applies | No | None |
 //! | Otherwise | Yes | What the target cannot read, and what is not saved |
 //!
-//! A downgrade converts what its target cannot read. So does a restart after an unverified rollback,
-//! because it returns to the files from before that rollback's conversions.
+//! A *conversion* exports a *model* (a kind of data) in a form that an older binary reads. A downgrade
+//! may need one. So may a restart after a rollback that failed its checks: the host first restores the
+//! files from before that rollback, which undoes the rollback's conversions.
 
 use aegis_updates_model::data::{Consent, Loss, Objection, Start, does_not_start, merge};
 
 use super::conversion::Conversions;
 use super::proposal::{Proposal, keep_files, survivors};
-use crate::data::evidence::{self, Facts, Situation, Stop, lost_with_process};
+use crate::data::evidence::{self, Evidence, Facts, Situation, Stop, lost_with_process};
 
+/// Returns the proposal, a refusal, or a request (`Stop::Ask`) for a trial or another fact. After a
+/// request, the host gathers the fact and calls this again.
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
-    let mut known = merge(facts.situation.missing(), lost_in_last_attempt(facts));
-    let may_convert = facts.situation.undoes_conversion()
-        || facts.task.is_downgrade && !facts.layout.convertible.is_empty();
-    let rehearsal_applies = is_rehearsed(facts) && known.is_empty() && !may_convert;
-    let skips_trial = facts.task.policy.skip_rehearsal;
-    let unaccepted = consent_to_drop_conversion(facts);
-    if rehearsal_applies || (skips_trial && unaccepted.is_none()) {
-        return Ok(keep_files(known));
+    let known_losses = merge(facts.situation.missing(), lost_in_last_attempt(facts));
+    let rehearsal_applies = is_rehearsed(facts) && known_losses.is_empty() && !may_convert(facts);
+    let missing_consent = consent_to_drop_conversion(facts);
+    let may_skip_trial = facts.task.policy.skip_rehearsal && missing_consent.is_none();
+    if rehearsal_applies || may_skip_trial {
+        return Ok(keep_files(known_losses));
     }
-    let evidence = match (evidence::gather(facts), unaccepted) {
-        // `--skip-rehearsal` alone would be refused again. `decide` handles a trial that saw a loss.
+    match (evidence::gather(facts), missing_consent) {
+        (Ok(evidence), _) => after_trial(facts, evidence, known_losses),
+        // The usual refusal advises `--skip-rehearsal`, which alone would be refused again. This one
+        // names the consent too. If a trial has seen a loss, `decide` advises neither.
         (Err(Stop::Objection(Objection::NotRehearsed(why))), Some(consent))
             if !facts.has_seen_shortfall() =>
         {
-            return Err(Objection::ConversionNotRehearsed { why, consent }.into());
+            Err(Objection::ConversionNotRehearsed { why, consent }.into())
         }
-        (evidence, _) => evidence?,
-    };
-    let reading = evidence.target.map_err(does_not_start)?;
+        (Err(request_or_refusal), _) => Err(request_or_refusal),
+    }
+}
+
+/// Proposes the start that the trial's `evidence` supports, with the conversions that prevent a loss.
+fn after_trial(
+    facts: &Facts,
+    evidence: Evidence<'_>,
+    mut known_losses: Vec<Loss>,
+) -> Result<Proposal, Stop> {
+    let target = evidence.target.map_err(does_not_start)?;
     let shortfall = evidence.shortfall;
-    let conversions = match may_convert {
-        true => Conversions::of(facts, &shortfall.unreadable)?,
+    let conversions = match may_convert(facts) {
+        true => Conversions::ask_for(facts, &shortfall.unreadable)?,
         false => Conversions::default(),
     };
     if let Some((model, why)) = conversions.interrupted.last().cloned() {
         return Err(Objection::NotConverted { model, why }.into());
     }
-    // Consent covers a whole model, so both kinds are listed: a small loss must not hide a large one.
-    let losses = conversions.remaining([shortfall.unsaved, shortfall.unreadable].concat());
-    // A torn trial does not show that the missing records are back.
-    known.retain(|loss| shortfall.torn.contains(&loss.model));
-    let losses = merge(merge(losses, known), lost_in_last_attempt(facts));
+    // A model can have both kinds of loss. Consent covers the whole model, so both are listed: a small
+    // loss must not hide a large one.
+    let found = conversions.remaining([shortfall.unsaved, shortfall.unreadable].concat());
+    // The trial has judged the known losses afresh, except in the `torn` models, whose files changed
+    // while they were copied for it.
+    known_losses.retain(|loss| shortfall.torn.contains(&loss.model));
+    let losses = merge(merge(found, known_losses), lost_in_last_attempt(facts));
     let start = Start {
         restores: conversions.proven.into_values().collect(),
-        survivors: Some(survivors(facts, reading)),
+        survivors: Some(survivors(facts, target)),
         findings: evidence.findings,
         ..Start::default()
     };
     Ok(Proposal { losses, start })
 }
 
-/// Returns the consent that a start without a trial lacks, if it would replace converted files with ones
-/// that only their writer is known to read. A conversion needs a trial as its proof.
+fn may_convert(facts: &Facts) -> bool {
+    facts.situation.undoes_conversion()
+        || (facts.task.is_downgrade && !facts.layout.convertible.is_empty())
+}
+
+/// Returns the consent that is still missing for a start without a trial, if that start undoes a
+/// conversion. Only a trial can prove a new conversion, and without one the target may be unable to
+/// read the convertible models. The binary that wrote the unconverted files needs none.
 fn consent_to_drop_conversion(facts: &Facts) -> Option<Consent> {
     if !facts.situation.undoes_conversion() || facts.task.target == facts.writer {
         return None;
     }
-    let (policy, layout) = (&facts.task.policy, &facts.layout);
-    Consent::check(policy, &layout.convertible, &layout.in_other_files).err()
+    let layout = &facts.layout;
+    Consent::check(
+        &facts.task.policy,
+        &layout.convertible,
+        &layout.in_other_files,
+    )
+    .err()
 }
 
-/// Returns what the target has just lost. The rehearsal of a retry assumes that it would do so again.
+/// Returns what the target lost when it last started on this node, if the task retries it. The
+/// rehearsal assumes that it would lose the same again, whatever a trial shows.
 fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
     match &facts.situation {
         Situation::Fenced { lost_by_target, .. } if facts.is_rehearsal() => lost_by_target.clone(),
@@ -75,13 +103,15 @@ fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
     }
 }
 
-/// Whether the target was rehearsed, and no record that needs a trial has appeared in memory since.
+/// Whether the target was rehearsed, and the stop would lose nothing from memory without consent. If
+/// it would, a new trial must show whether the target keeps those records.
 fn is_rehearsed(facts: &Facts) -> bool {
-    facts.survivors().is_some_and(|survivors| {
-        let mut in_memory = lost_with_process(facts, survivors).into_iter();
-        // The name is enough here, because `other-files` covers only stored models.
-        in_memory.all(|loss| facts.task.policy.accepts(&loss.model))
-    })
+    let Some(survivors) = facts.survivors() else {
+        return false;
+    };
+    let lost = lost_with_process(facts, survivors);
+    lost.iter()
+        .all(|loss| facts.task.policy.accepts(&loss.model))
 }
 
 #[cfg(test)]

@@ -1,5 +1,12 @@
-//! Proposes `restart --restore-copy`. It restores only the models that `--accept-loss` covers, so the
-//! operator has accepted the loss of their later changes.
+//! Proposes `restart --restore-copy COPY --accept-loss MODEL`, with which an operator returns some
+//! *models* (kinds of data, such as `sql`) to their state in a saved copy of the data directory.
+//!
+//! `--accept-loss` has two roles here. It selects the models to restore, and it accepts the loss of
+//! their changes since the copy. Its name `other-files` (`OTHER_FILES`) selects the files of no known
+//! model, and also the models in `Layout::in_other_files`.
+//!
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
 use std::collections::BTreeSet;
 
@@ -11,16 +18,18 @@ use aegis_updates_model::plans::data_policy::{OTHER_FILES, REPLICATED_WRITES};
 use super::proposal::{Proposal, survivors};
 use crate::data::evidence::{Facts, Stop};
 
+/// Proposes the restore from `copy`, or refuses one that cannot work.
 pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
-    // A converted copy lacks every other model.
+    // A converted copy is the temporary export of a single model, and no saved data directory.
     if copy.is_converted() || !facts.copies.iter().any(|known| known.id == *copy) {
         return Err(Objection::NoSuchCopy(copy.clone()).into());
     }
     let models = covered_restorable(facts);
     check_names(facts, &models)?;
+    // After the restart, the restored models are compared with this reading.
     let expected = match facts.task.policy.skip_rehearsal {
         true => None,
-        false => Some(read_copy(facts, copy, &models)?),
+        false => Some(ask_to_read_copy(facts, copy, &models)?),
     };
     let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
     let named = explicitly_named(facts, &models);
@@ -40,7 +49,8 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
     if models.is_empty() {
         return Err(Objection::NothingToRestore { restorable }.into());
     }
-    // The restart itself may need consent for a model that no copy restores.
+    // A name that restores nothing is not always a typo. The restart itself may need consent for what
+    // is only in memory, or for the writes that peers replicate while the node is down.
     for model in facts.task.policy.accept_loss.difference(models) {
         let mut readings = facts.counted().into_iter().chain(&facts.earlier);
         let is_known = model == REPLICATED_WRITES
@@ -54,15 +64,19 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Returns what the target reads from the copy. Fails if it cannot read one of `models`.
-fn read_copy(facts: &Facts, copy: &CopyId, models: &BTreeSet<String>) -> Result<Reading, Stop> {
-    let reading = facts.target_alone(&Files::Copy(copy.clone()))?;
+/// Asks for a trial in which the binary to start runs on a scratch copy of `copy`, and returns its record
+/// counts. Refuses the restore if that binary gets no record from a file of one of `models`.
+fn ask_to_read_copy(
+    facts: &Facts,
+    copy: &CopyId,
+    models: &BTreeSet<String>,
+) -> Result<Reading, Stop> {
+    let reading = facts.ask_what_target_reads(&Files::Copy(copy.clone()))?;
     let reading = reading.map_err(does_not_start)?;
-    // A file that the live process does not read either is no reason to refuse. After its stop, its
-    // last count shows that.
-    let nothing = Reading::default();
-    let live = facts.counted().or(facts.earlier.as_ref());
-    let mut losses = live.unwrap_or(&nothing).unread_by(reading);
+    // A file that the node does not read today either is no reason to refuse. If the database cannot be
+    // counted now, its last verified count shows which files those are.
+    let current = facts.counted().or(facts.earlier.as_ref());
+    let mut losses = current.unwrap_or(&Reading::default()).unread_by(reading);
     losses.retain(|loss| models.contains(&loss.model));
     if !losses.is_empty() {
         let copy = copy.clone();
@@ -79,8 +93,8 @@ pub(super) fn covered_restorable(facts: &Facts) -> BTreeSet<String> {
     accepted.iter().filter(has_files).cloned().collect()
 }
 
-/// Returns the `restored` models that get a loss of their own. The rest are restored as part of
-/// `other-files`, and its one loss stands for them, so the report uses the operator's own names.
+/// Returns the `restored` models that `--accept-loss` lists by name. Only these are reported as losses,
+/// so that the report uses the operator's own words. The loss of `other-files` stands for the rest.
 pub(super) fn explicitly_named(facts: &Facts, restored: &BTreeSet<String>) -> BTreeSet<String> {
     restored & &facts.task.policy.accept_loss
 }

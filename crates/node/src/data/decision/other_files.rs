@@ -1,6 +1,20 @@
-//! Applies `file_risks` in the decision before a start. It asks for a trial only if a file is at stake.
+//! Adds to a proposed start what it would lose of the *other files*: those in the data directory that
+//! belong to no *model* (kind of data) that the host can count. An example is a write-ahead log that a
+//! later release has introduced.
 //!
-//! Every restore that it adds comes with a loss, so none runs without consent.
+//! `evidence::file_risks` holds the rules. This module gathers their input, and turns their result into
+//! losses of the pseudo model `other-files`. Every restore that it adds comes with such a loss, so none
+//! runs without the operator's consent.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Target, writer | The binary to start, and the one that wrote the current files |
+//! | Trial | A run of binaries on a scratch copy. Its `stops` list the other files after each clean stop |
+//! | Entry | A file or directory at the top of the data directory. A restore replaces whole entries |
+//! | Cleared entry | One that an earlier trial of the same two binaries has already judged |
+//!
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
 use std::collections::BTreeSet;
 
@@ -19,74 +33,72 @@ use crate::data::evidence::{
 /// Stands for the listing of a copy that does not exist.
 static NO_FILES: OtherFiles = OtherFiles::new();
 
-/// Returns what `start` would lose of these files. Adds to it the restores that the losses entail, and
-/// the entries found safe.
+/// Returns what `start` would lose of the other files. Adds to `start` the restores that those losses
+/// entail, and the cleared entries.
 pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    // The restore of a `--back-up-data` copy replaces every file, and lists its own losses.
     if facts.layout.storage != Storage::Directory || start.restores_backup {
         return Ok(Vec::new());
     }
     let binaries = [facts.writer, facts.task.target];
     start.cleared_entries = facts.file_history.cleared(binaries);
-    let missing = still_missing(facts, start)?.map(|it| Loss::new(OTHER_FILES, it));
-    let losses = if facts.survivors().is_some() && facts.live != Live::Stopped {
-        // The rehearsal has passed, and the live stop shows more than another trial would.
+    let already_lost = emptied_by_failed_start(facts, start)?;
+    // `survivors` is recorded by a rehearsal, the decision that precedes the drain.
+    let was_rehearsed = facts.survivors().is_some();
+    let newly_lost = if was_rehearsed && facts.live != Live::Stopped {
+        // The files that the real stop leaves are checked next, and show more than another trial would.
         Vec::new()
     } else if facts.task.is_rollback || facts.task.policy.restore_copy.is_some() {
-        roll_back(facts, start)?
+        lost_by_rollback(facts, start)?
     } else {
-        Vec::from_iter(go_forward(facts, start)?)
+        Vec::from_iter(lost_by_update(facts, start)?)
     };
-    let mut losses = merge(Vec::from_iter(missing), losses);
+    let mut losses = merge(Vec::from_iter(already_lost), newly_lost);
     if !losses.is_empty() {
-        losses.extend(cost_of_consent(facts)?);
+        losses.extend(models_restored_by_consent(facts)?);
     }
     Ok(losses)
 }
 
-/// Returns a trial that has already run and cleanly stopped these binaries.
-pub(crate) fn finished_trial<'a>(
-    facts: &'a Facts,
-    binaries: &[Digest],
-) -> Option<&'a TrialOutcome> {
-    facts.answers.trials.iter().find_map(|(trial, outcome)| {
-        let is_same = trial.files == facts.files() && trial.binaries.starts_with(binaries);
-        let outcome = outcome.as_ref().ok()?;
-        (is_same && outcome.stops.len() >= binaries.len()).then_some(outcome)
-    })
-}
-
-/// Returns what an unverified binary has emptied. Clients may have written since, so even the restore
-/// of those files needs consent.
-fn still_missing(facts: &Facts, start: &mut Start) -> Result<Option<Amount>, Stop> {
+/// Returns the loss in the files that a binary has emptied in an earlier attempt of this restart, if
+/// clients could reach that binary.
+///
+/// A rollback restores those files, and this adds that restore to `start`. The loss is then whatever
+/// clients have written to them since.
+fn emptied_by_failed_start(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
     let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(None);
     };
-    let known = missing.iter().find(|it| it.model == OTHER_FILES);
-    let goes_back = facts.task.is_rollback && facts.writer != facts.task.target;
+    let known = missing.iter().find(|loss| loss.model == OTHER_FILES);
+    let rolls_back = facts.task.is_rollback && facts.writer != facts.task.target;
     let own_copy = facts.targets_copy(CopyKind::BeforeUpdate);
-    let Some(copy) = own_copy.filter(|_| goes_back) else {
-        return Ok(known.map(|it| it.amount.clone()));
+    let Some(copy) = own_copy.filter(|_| rolls_back) else {
+        return Ok(known.cloned());
     };
-    let paths = match known.map(|it| &it.amount) {
+    let paths = match known.map(|loss| &loss.amount) {
         Some(Amount::Files(paths)) => paths.clone(),
-        // The binary may have exited before it was verified.
+        // The binary may have exited before its files were checked, so they are compared now.
         _ => collapsed(
-            list(facts, Files::Copy(copy.clone()))?,
-            list(facts, Files::Live)?,
+            ask_for_listing(facts, Files::Copy(copy.clone()))?,
+            ask_for_listing(facts, Files::Live)?,
         ),
     };
     add_restore(start, copy, &paths);
-    Ok((!paths.is_empty()).then(|| Amount::ChangesSince(copy.clone())))
+    let changes = Loss::new(OTHER_FILES, Amount::ChangesSince(copy.clone()));
+    Ok((!paths.is_empty()).then_some(changes))
 }
 
-/// Returns the changes to further models that the consent would discard. With `--restore-copy` or
-/// `--skip-rehearsal`, it also selects what is restored.
-fn cost_of_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
+/// Returns the further losses that `--accept-loss other-files` would cause, so that the operator sees
+/// them before giving that consent.
+///
+/// With `--restore-copy`, and in a rollback with `--skip-rehearsal`, every accepted model is restored.
+/// `other-files` then includes the models in `Layout::in_other_files`.
+fn models_restored_by_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let policy = &facts.task.policy;
-    let own = facts
+    let own_copy = facts
         .targets_copy(CopyKind::BeforeUpdate)
         .filter(|_| facts.task.is_rollback && policy.skip_rehearsal);
-    let Some(copy) = policy.restore_copy.as_ref().or(own) else {
+    let Some(copy) = policy.restore_copy.as_ref().or(own_copy) else {
         return Ok(Vec::new());
     };
     let models = &possibly_changed(facts, copy)? & &facts.layout.in_other_files;
@@ -96,7 +108,7 @@ fn cost_of_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
 /// Returns the models that may differ from the copy. A running process can hold changes that its
 /// files lack, so every model in which it has records counts.
 fn possibly_changed(facts: &Facts, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
-    let mut models = facts.changed_since(copy)?;
+    let mut models = facts.ask_what_changed_since(copy)?;
     if let Some(live) = facts.counted() {
         let filled = live.models.keys().filter(|model| live.has_records(model));
         models.extend(filled.cloned());
@@ -105,29 +117,32 @@ fn possibly_changed(facts: &Facts, copy: &CopyId) -> Result<BTreeSet<String>, St
 }
 
 /// Returns the files that the new release empties in its trial. An update restores nothing.
-fn go_forward(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+fn lost_by_update(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
+    if facts.writer == facts.task.target || facts.task.policy.skip_rehearsal {
+        return Ok(None);
+    }
+    // A further trial is worth its time only if some file has content.
     let binaries = [facts.writer, facts.task.target];
-    if facts.writer == facts.task.target
-        || facts.task.policy.skip_rehearsal
-        || finished_trial(facts, &binaries).is_none()
-            && filled_entries(list(facts, facts.files())?).is_empty()
+    if finished_trial(facts, &binaries).is_none()
+        && filled_entries(ask_for_listing(facts, facts.files())?).is_empty()
     {
         return Ok(None);
     }
+    let stops = ask_for_clean_stops(facts, &binaries)?.map(|trial| &trial.stops[..]);
     // Without this trial, the files are still judged after the restart.
-    let Some([old, new, ..]) = trial(facts, &binaries)?.map(|it| &it.stops[..]) else {
+    let Some([after_old, after_new, ..]) = stops else {
         return Ok(None);
     };
-    // These entries were rehearsed, which `check_after_start` relies on. A rollback does not take them
-    // for its `safe_entries`, because `History` stores them with the writer and the target in order.
-    start.cleared_entries = filled_entries(old);
-    let lost = collapsed(old, new);
+    // The check after the restart need not repeat the trial for these entries.
+    start.cleared_entries = filled_entries(after_old);
+    let lost = collapsed(after_old, after_new);
     Ok((!lost.is_empty()).then_some(Loss::new(OTHER_FILES, Amount::Files(lost))))
 }
 
-/// Returns the losses that `file_risks` finds in a rollback or a restore, and adds their restores.
-fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
-    let Some(rollback) = gather(facts, start)? else {
+/// Returns what a rollback or a `--restore-copy` loses, and adds to `start` the restore of the files
+/// that cannot stay as they are.
+fn lost_by_rollback(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    let Some(rollback) = gather_listings(facts, start)? else {
         return Ok(Vec::new());
     };
     let risks = rollback.risks();
@@ -140,14 +155,16 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         paths.cloned().collect()
     };
     let to_restore = paths_with(&[Risk::Unreadable, Risk::Mismatched]);
+    // The refusal names these files. The old name of a renamed file is at risk too, but no longer exists.
     let mut unread = paths_with(&[Risk::Unreadable, Risk::Hidden]);
     unread.retain(|path| rollback.now.contains_key(path));
 
     let source = source_copy(facts, start);
     let mut losses = vec![discarded_changes(source.as_ref(), unread)];
     if let Some(copy) = &source {
+        // The next start replays a restored log over the current models, which can overwrite newer
+        // values. The models are not restored with it, because that would discard even more.
         if rollback.revives_log(&to_restore) {
-            // The models stay in place, because the replay overwrites less than a restore would.
             let logged = &facts.layout.restorable - &facts.layout.in_other_files;
             let overwritten = &possibly_changed(facts, copy)? & &logged;
             losses.extend(uncounted_changes(&overwritten));
@@ -166,23 +183,26 @@ fn source_copy(facts: &Facts, start: &Start) -> Option<CopyId> {
     start.restored_copy().or(own).cloned()
 }
 
-/// Gathers the input of `file_risks`. Returns `None` if no file is at stake, or if only the decision after
-/// the database's stop can tell.
-fn gather<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollback<'a>>, Stop> {
+/// Gathers the listings by which a rollback is judged. Returns `None` if no file is at stake, or if the
+/// files can be judged only after the database has stopped.
+fn gather_listings<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollback<'a>>, Stop> {
     let changes_binary = facts.writer != facts.task.target;
     let restored = start.restored_copy();
     let awaits_stop = facts.live != Live::Stopped && facts.task.policy.skip_rehearsal;
     if awaits_stop || (restored.is_none() && !changes_binary) {
         return Ok(None);
     }
-    let now = list(facts, facts.files())?;
+    let now = ask_for_listing(facts, facts.files())?;
     if restored.is_none() && filled_entries(now).is_empty() {
         return Ok(None);
     }
-    let source = source_copy(facts, start);
+    let copy = match source_copy(facts, start) {
+        Some(copy) => ask_for_listing(facts, Files::Copy(copy))?,
+        None => &NO_FILES,
+    };
     let rollback = Rollback {
         now,
-        copy: source.map_or(Ok(&NO_FILES), |copy| list(facts, Files::Copy(copy)))?,
+        copy,
         baselines: facts.file_history.baselines_after(facts.task.target),
         after_writer: None,
         after_target: None,
@@ -190,56 +210,74 @@ fn gather<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollback<'a>>, S
         restores_models: restored.is_some(),
         target_reads_less: false,
     };
+    // Trials are slow, so they are skipped if every changed file is cleared. A log is always judged.
     let is_cleared =
         |path: &&str| start.cleared_entries.contains(entry_of(path)) && !has_wal_name(path);
     if rollback.suspects().iter().all(is_cleared) {
         return Ok(None);
     }
-    add_trials(facts, rollback)
+    match facts.live {
+        Live::Stopped => add_separate_trials(facts, rollback).map(Some),
+        Live::Counted(_) | Live::Uncounted { .. } => add_joint_trial(facts, rollback),
+    }
 }
 
-/// Adds what each binary leaves of the files. Returns `None` if a running database has no trial.
-fn add_trials<'a>(facts: &'a Facts, mut known: Rollback<'a>) -> Result<Option<Rollback<'a>>, Stop> {
-    let (writer, target) = (facts.writer, facts.task.target);
-    if facts.live == Live::Stopped {
-        // Each runs alone, because the writer's start would apply a log that the target has to face.
-        let (by_writer, by_target) = (trial(facts, &[writer])?, trial(facts, &[target])?);
-        known.after_writer = by_writer.and_then(|it| it.stops.first());
-        known.after_target = by_target.and_then(|it| it.stops.first());
-        if let Some(Ok(all)) = by_writer.map(TrialOutcome::reading)
-            && let Some(Ok(read)) = by_target.map(TrialOutcome::reading)
-        {
-            let is_comparable =
-                |model: &str| !all.is_approximate(model) && !facts.layout.in_memory.contains(model);
-            known.target_reads_less = !all.only(is_comparable).losses(read).is_empty();
-        }
-    } else {
-        // A running database's files prove nothing, so the writer's stop in a trial stands in for them.
-        let stops = trial(facts, &[writer, target])?.map(|it| &it.stops[..]);
-        let Some([stopped, later @ ..]) = stops else {
-            return Ok(None);
-        };
-        known.now = stopped;
-        known.after_writer = Some(stopped);
-        known.after_target = later.first();
+/// Adds what each binary leaves of a stopped database's files. Each runs alone, because the writer's
+/// start would apply a log that the target has to face.
+fn add_separate_trials<'a>(
+    facts: &'a Facts,
+    mut known: Rollback<'a>,
+) -> Result<Rollback<'a>, Stop> {
+    let writer_trial = ask_for_clean_stops(facts, &[facts.writer])?;
+    let target_trial = ask_for_clean_stops(facts, &[facts.task.target])?;
+    known.after_writer = writer_trial.and_then(|trial| trial.stops.first());
+    known.after_target = target_trial.and_then(|trial| trial.stops.first());
+    if let Some(Ok(writer)) = writer_trial.map(TrialOutcome::reading)
+        && let Some(Ok(target)) = target_trial.map(TrialOutcome::reading)
+    {
+        let comparable =
+            writer.only(|model| !writer.is_approximate(model) && facts.is_stored(model));
+        known.target_reads_less = !comparable.losses(target).is_empty();
     }
+    Ok(known)
+}
+
+/// Adds what the writer and then the target leave of a running database's files. That database may not
+/// have saved or emptied its log yet, so the writer's stop in the trial stands in for the real one.
+/// Returns `None` if the trial has no such stop.
+fn add_joint_trial<'a>(
+    facts: &'a Facts,
+    mut known: Rollback<'a>,
+) -> Result<Option<Rollback<'a>>, Stop> {
+    let trial = ask_for_clean_stops(facts, &[facts.writer, facts.task.target])?;
+    let Some([stopped, later @ ..]) = trial.map(|trial| &trial.stops[..]) else {
+        return Ok(None);
+    };
+    known.now = stopped;
+    known.after_writer = Some(stopped);
+    known.after_target = later.first();
     Ok(Some(known))
 }
 
 /// Describes the loss by the files that the target cannot read, or else by the copy that replaces them.
 fn discarded_changes(source: Option<&CopyId>, unread: Vec<String>) -> Loss {
-    if let Some(copy) = source.filter(|_| unread.is_empty()) {
-        return Loss::new(OTHER_FILES, Amount::ChangesSince(copy.clone()));
-    }
-    let (now, copy) = (None, None);
-    Loss::new(OTHER_FILES, Amount::Changes { now, copy, unread })
+    let amount = match source {
+        Some(copy) if unread.is_empty() => Amount::ChangesSince(copy.clone()),
+        _ => Amount::Changes {
+            now: None,
+            copy: None,
+            unread,
+        },
+    };
+    Loss::new(OTHER_FILES, amount)
 }
 
-/// Adds the restore of the entries that contain `paths`.
+/// Adds the restore of the entries that contain `paths`, unless `start` already restores them. A restore
+/// lists an entry among its models, marked with `PATH_PREFIX`.
 fn add_restore(start: &mut Start, copy: &CopyId, paths: &[String]) {
     let as_model = |path: &String| format!("{PATH_PREFIX}{}", entry_of(path));
     let mut entries: BTreeSet<String> = paths.iter().map(as_model).collect();
-    for planned in start.restores.iter().flat_map(|it| &it.models) {
+    for planned in start.restores.iter().flat_map(|restore| &restore.models) {
         entries.retain(|entry| !planned.contains(entry));
     }
     if !entries.is_empty() {
@@ -247,23 +285,39 @@ fn add_restore(start: &mut Start, copy: &CopyId, paths: &[String]) {
     }
 }
 
-fn list(facts: &Facts, files: Files) -> Result<&OtherFiles, Stop> {
+fn ask_for_listing(facts: &Facts, files: Files) -> Result<&OtherFiles, Stop> {
     let listing = facts.answers.other_files.get(&files);
     listing.ok_or(Stop::Ask(Question::OtherFiles(files)))
 }
 
-/// Returns a trial that stops each binary cleanly, or `None` if this host cannot run it.
-fn trial<'a>(facts: &'a Facts, binaries: &[Digest]) -> Result<Option<&'a TrialOutcome>, Stop> {
+/// Asks for a trial that starts and cleanly stops each binary. Returns `None` if this host cannot run it.
+fn ask_for_clean_stops<'a>(
+    facts: &'a Facts,
+    binaries: &[Digest],
+) -> Result<Option<&'a TrialOutcome>, Stop> {
     if let Some(outcome) = finished_trial(facts, binaries) {
         return Ok(Some(outcome));
     }
     let trial = Trial::with_stops(&facts.files(), binaries);
     match facts.answers.trials.get(&trial) {
         None => Err(Stop::Ask(Question::Trial(trial))),
-        // Consent is not requested for a loss that another attempt may rule out.
+        // The trial was interrupted. Continuing without it could ask the operator to accept a loss that
+        // another attempt would rule out.
         Some(Err(why @ DataError::Failed { .. })) if !facts.task.policy.skip_rehearsal => {
             Err(Objection::Failed(why.clone()).into())
         }
         Some(outcome) => Ok(outcome.as_ref().ok()),
     }
+}
+
+/// Returns an earlier trial of this decision that began with these binaries, and stopped each cleanly.
+pub(crate) fn finished_trial<'a>(
+    facts: &'a Facts,
+    binaries: &[Digest],
+) -> Option<&'a TrialOutcome> {
+    facts.answers.trials.iter().find_map(|(trial, outcome)| {
+        let is_same = trial.files == facts.files() && trial.binaries.starts_with(binaries);
+        let outcome = outcome.as_ref().ok()?;
+        (is_same && outcome.stops.len() >= binaries.len()).then_some(outcome)
+    })
 }

@@ -1,4 +1,9 @@
-//! A start that still needs consent, and what the modules that propose one share.
+//! Defines `Proposal`, which `forward`, `rollback`, `named_models` and `whole_copy` each build for
+//! their kind of restart, and the helpers that they share. The parent module then permits the
+//! proposed start only if the operator has accepted all of its losses.
+//!
+//! The *target* is the binary to start. A *model* is a kind of data, such as `sql` or `vault`, and its
+//! *items* are its tables or collections. A `Reading` holds the record counts that one binary reported.
 
 use std::collections::BTreeSet;
 
@@ -6,8 +11,11 @@ use aegis_updates_model::data::{Amount, Loss, Reading, Start};
 
 use crate::data::evidence::Facts;
 
+/// A way to start the target, before the operator's consent is checked.
 pub(crate) struct Proposal {
+    /// The data that this start would lose.
     pub losses: Vec<Loss>,
+    /// The restores that must run first, and the notes for the operator.
     pub start: Start,
 }
 
@@ -17,13 +25,20 @@ pub(crate) fn keep_files(losses: Vec<Loss>) -> Proposal {
     Proposal { losses, start }
 }
 
-/// Returns the loss of an unknown number of changes in each model.
+/// Returns a loss for each model that a restore would revert, without figures for what has changed.
 pub(crate) fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
-    let (now, copy, unread) = (None, None, Vec::new());
-    Loss::of_each(models, &Amount::Changes { now, copy, unread })
+    let changes = Amount::Changes {
+        now: None,
+        copy: None,
+        unread: Vec::new(),
+    };
+    Loss::of_each(models, &changes)
 }
 
-/// Returns the models in memory that a restart keeps. `target` is what the target read in its trial.
+/// Returns the models in memory that a restart keeps after all.
+///
+/// The models in `Layout::in_memory` are presumed to end with the process. `target` is what the target
+/// read when it ran on a scratch copy of the files. If it found a model there, that model survives.
 pub(crate) fn survivors(facts: &Facts, target: &Reading) -> BTreeSet<String> {
     let live = facts.counted();
     let mut models = facts.layout.in_memory.clone();

@@ -1,16 +1,24 @@
-//! Proposes a rollback that keeps as much of the current data as the old binary can read.
+//! Proposes a rollback that keeps as much of the current data as the old binary can read. The caller
+//! refuses a proposal with a loss that the operator has not accepted.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Target, writer | The old binary, which is to start, and the binary that wrote the current files |
+//! | Model | A kind of data, such as `sql`. Each has its own files, and can be restored alone |
+//! | `copy` | The target's own files, which were saved before the update |
+//! | Trial | A run of binaries on a scratch copy. The *rehearsal* runs its trials before the drain |
+//! | Conversion | An export of a model in a form that the target reads. It loses nothing |
 //!
 //! | Case, in order | Restores | Losses |
 //! |---|---|---|
-//! | The files are as the target left them | Nothing | What is not saved |
-//! | `--skip-rehearsal` | The models in `--accept-loss` | Their changes, and what is missing |
+//! | The files are as the target left them | Nothing | What the running process has not saved |
+//! | `--skip-rehearsal` | The models in `--accept-loss` | Their changes, and what is known to be missing |
 //! | The rehearsal still applies | Its conversions | None |
-//! | Automatic, the node is out, and the host has no trials | Nothing | What is missing |
+//! | The rollback is automatic, the node does not serve, and the host cannot run trials | Nothing | What is known to be missing |
 //! | Otherwise, after a trial | Conversions, then what is still unreadable | The changes to the latter, and what no copy has |
 //!
-//! The target is the binary to start, and the writer is the one that wrote the files.
-//! `copy` is always the copy of the target's own files from before the update. The caller refuses
-//! a proposal with a loss that the operator has not accepted.
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +27,7 @@ use aegis_updates_model::data::{
     does_not_start, merge, models_of,
 };
 
-use super::conversion::{Conversions, Outcome, convert};
+use super::conversion::{Conversions, Outcome, ask_to_convert};
 use super::named_models::{covered_restorable, explicitly_named};
 use super::proposal::{Proposal, keep_files, survivors, uncounted_changes};
 use crate::data::evidence::{self, Evidence, Facts, Live, Situation, Stop};
@@ -35,16 +43,17 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     if let Some(proposal) = as_rehearsed(facts)? {
         return Ok(proposal);
     }
-    let is_out = facts.situation != Situation::Verified || facts.live == Live::Stopped;
+    let is_out_of_service = facts.situation != Situation::Verified || facts.live == Live::Stopped;
     match evidence::gather(facts) {
         // This host can never run a trial, and its node does not serve. Starting the old binary
         // destroys nothing, because the files are saved first and the node is verified afterwards.
         Err(Stop::Objection(Objection::NotRehearsed(DataError::Unavailable { .. })))
-            if facts.task.policy.recovery && is_out =>
+            if facts.task.policy.recovery && is_out_of_service =>
         {
             Ok(without_trial(facts, copy))
         }
-        evidence => after_trial(facts, copy, evidence?),
+        Err(request_or_refusal) => Err(request_or_refusal),
+        Ok(evidence) => after_trial(facts, copy, evidence),
     }
 }
 
@@ -52,17 +61,19 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
 fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
     let is_writer = facts.writer == facts.task.target;
     match facts.situation {
-        // A running process has not left its files yet, and may hold records that they lack.
+        // A process that still runs may hold records that its files lack.
         Situation::Verified => Ok(is_writer && facts.live == Live::Stopped),
-        // The start first restores the origin's copy, which the target wrote.
+        // A failed binary has run without clients. The start first undoes that, by restoring the
+        // files that the target wrote.
         Situation::Fenced { .. } if is_writer => Ok(true),
-        // After any other unverified start, only the target's own copy can show that nothing changed.
+        // After any other start that has not passed its checks, only a comparison with `copy` can show
+        // that nothing changed.
         Situation::Fenced { .. } | Situation::Exposed { .. } => match copy {
             None => Ok(false),
-            // Files that equal the copy now will not once the process stops: it then saves these
-            // records in its own format. That is harmless only if it is the target itself.
+            // Even if the files equal the copy now, the process will save further records in its own
+            // format when it stops. That is harmless only if it is the target itself.
             Some(_) if !is_writer && facts.counted().is_some_and(saves_at_stop) => Ok(false),
-            Some(copy) => Ok(facts.changed_since(copy)?.is_empty()),
+            Some(copy) => Ok(facts.ask_what_changed_since(copy)?.is_empty()),
         },
     }
 }
@@ -73,7 +84,8 @@ fn saves_at_stop(live: &Reading) -> bool {
     states.any(|(model, state)| state.saves_late && live.has_records(model))
 }
 
-/// Proposes to restore exactly the models that `--accept-loss` covers.
+/// Proposes to restore exactly the models that `--accept-loss` covers. Without a trial, nothing else
+/// shows which models the target cannot read.
 fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Proposal {
     let missing = facts.situation.missing();
     let models = covered_restorable(facts);
@@ -87,15 +99,16 @@ fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Proposal {
     Proposal { losses, start }
 }
 
-/// Proposes the conversions with which a rehearsed rollback keeps everything, so that the drained
-/// node need not wait for the same trials again.
+/// Reuses the rehearsal after the drain, so that the node need not wait for the same trials again.
+/// Every model that the rehearsal does not vouch for is converted. Returns `None` if there was no usable
+/// rehearsal, or if such a model cannot be converted.
 fn as_rehearsed(facts: &Facts) -> Result<Option<Proposal>, Stop> {
     let Some(models) = evidence::unrehearsed(facts) else {
         return Ok(None);
     };
     let mut proposal = keep_files(Vec::new());
     for model in models {
-        match convert(facts, model)? {
+        match ask_to_convert(facts, model)? {
             Outcome::Proven(restore) => proposal.start.restores.push(*restore),
             Outcome::Interrupted(_) | Outcome::Impossible => return Ok(None),
         }
@@ -103,20 +116,22 @@ fn as_rehearsed(facts: &Facts) -> Result<Option<Proposal>, Stop> {
     Ok(Some(proposal))
 }
 
-/// Proposes to convert what the target could not read in its trial, and to restore the rest of that.
+/// Proposes to convert what the target could not read in its trial, and to restore from `copy` what
+/// cannot be converted.
 fn after_trial(
     facts: &Facts,
     copy: Option<&CopyId>,
     evidence: Evidence<'_>,
 ) -> Result<Proposal, Stop> {
     let readable = evidence.proven_readable();
-    let conversions = Conversions::of(facts, &evidence.shortfall.unreadable)?;
+    let conversions = Conversions::ask_for(facts, &evidence.shortfall.unreadable)?;
     let unsaved = conversions.remaining(evidence.shortfall.unsaved);
     let unreadable = conversions.remaining(evidence.shortfall.unreadable);
-    let uncounted = written_without_route(facts, copy, evidence.target.ok())?;
+    let uncounted = changed_but_uncountable(facts, copy, evidence.target.ok())?;
     let (restore, lost) = restore_unreadable(facts, copy, evidence.target, unreadable)?;
     let losses = [unsaved, merge(lost, uncounted)].concat();
-    // Consent is not requested for a loss that another attempt may avoid.
+    // If an export was only interrupted, another attempt may avoid the loss. The refusal reports that,
+    // and does not ask for consent.
     for (model, why) in conversions.interrupted {
         if losses.iter().any(|loss| loss.model == model) {
             return Err(Objection::NotConverted { model, why }.into());
@@ -132,9 +147,11 @@ fn after_trial(
     Ok(Proposal { losses, start })
 }
 
-/// Returns the models that have been written since the copy, but that neither binary can count.
-/// The route is then renamed or mistyped, and nothing shows that the target reads them.
-fn written_without_route(
+/// Returns the models whose files have changed since the copy, but that neither binary can count.
+///
+/// The host counts a model through an HTTP route. If that route was renamed or is misconfigured, nothing
+/// shows that the target reads the new records, so they count as lost.
+fn changed_but_uncountable(
     facts: &Facts,
     copy: Option<&CopyId>,
     target: Option<&Reading>,
@@ -147,7 +164,7 @@ fn written_without_route(
         if facts.writer != facts.task.target
             && target.lacks(&model)
             && target.uncounted().contains(&model)
-            && facts.changed_since(copy)?.contains(&model)
+            && facts.ask_what_changed_since(copy)?.contains(&model)
         {
             losses.push(Loss::new(&model, Amount::Uncounted));
         }
@@ -155,8 +172,10 @@ fn written_without_route(
     Ok(losses)
 }
 
-/// Returns the restore of what the target cannot read, and the losses. `target` is what it read in
-/// its trial, or why it did not start.
+/// Returns the restore of the models that the target cannot read, if there is one, and the losses: the
+/// changes that it discards, and the `unreadable` data that it does not repair.
+///
+/// `target` is what the target read in its trial, or why it did not start.
 fn restore_unreadable(
     facts: &Facts,
     copy: Option<&CopyId>,
@@ -165,11 +184,12 @@ fn restore_unreadable(
 ) -> Result<(Option<Restore>, Vec<Loss>), Stop> {
     let (models, unrestorable) = match (target, copy) {
         // There is nothing to restore from.
-        (Ok(_) | Err(_), None) => (BTreeSet::new(), unreadable),
-        // Any file that has changed may be the cause.
-        (Err(_), Some(copy)) => (facts.changed_since(copy)?, Vec::new()),
+        (_, None) => (BTreeSet::new(), unreadable),
+        // The target did not start, and any file that has changed may be the cause.
+        (Err(_), Some(copy)) => (facts.ask_what_changed_since(copy)?, Vec::new()),
         (Ok(reading), Some(_)) => {
-            // The files of a model that the target lacks stay in place for the next roll.
+            // A restore does not help with a model that the target does not have at all. Its files
+            // stay in place for the next update.
             let can_restore = |it: &Loss| {
                 facts.layout.restorable.contains(&it.model) && !reading.lacks(&it.model)
             };

@@ -1,4 +1,10 @@
 //! Compares a restarted database with what it should hold, before its node returns to rotation.
+//!
+//! Records are counted by *model* (a kind of data) and *item* (a table or collection). A lower count
+//! keeps the node out of rotation only if that helps: clients cannot explain it, and a rollback may
+//! still recover the records. Any other loss becomes a *finding*, a note for the operator.
+//!
+//! `procedure::comparison` gathers the counts, and calls `judge`.
 
 use std::collections::BTreeSet;
 
@@ -9,30 +15,34 @@ use aegis_updates_model::data::{
 
 /// What some models should hold.
 pub(crate) struct Expected {
+    /// Their counts before the restart, or in the copy from which they were restored.
     pub reading: Reading,
     pub basis: Basis,
-    /// The copy that a rollback would restore, and the binary that would read it.
+    /// The copy of the data that a rollback would restore, and the binary that would read it.
     pub source: Option<(CopyId, Digest)>,
-    /// What that binary reads from it now. `None` unless a trial was needed and conclusive.
+    /// What a rollback would recover: the counts that this binary reads from that copy now. `None`
+    /// unless such a control run was needed and conclusive.
     pub control: Option<Reading>,
 }
 
-/// What a lower count means.
+/// Whether clients could have changed the data since the expected counts were taken.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Basis {
-    /// No client could reach the database since, so records are missing.
+    /// No client could reach the database since, so a lower count means missing records.
     Exact,
-    /// The node has been out of rotation since, but a direct client may have deleted them.
+    /// The node has been out of rotation since, but a direct client may have deleted records.
     Drained,
-    /// The node has served since, so it means nothing.
+    /// The node has served since, so a lower count means nothing. Only damaged files count.
     Old,
 }
 
-/// The losses that do not keep a node out of rotation.
+/// The models whose loss does not keep a node out of rotation.
 #[derive(Default)]
 pub(crate) struct Tolerance {
+    /// The operator has accepted a loss in these models for the binary that now runs.
     pub accepted: BTreeSet<String>,
-    /// A loss that was accepted for an update is not accepted for its rollback, unless it is final.
+    /// The same for any attempt of this restart, such as the update that is being rolled back. That
+    /// consent excuses only a loss that can no longer be undone.
     pub accepted_earlier: BTreeSet<String>,
     /// No file ever held these models, so keeping the node out would not bring them back.
     pub unrecoverable: BTreeSet<String>,
@@ -40,61 +50,108 @@ pub(crate) struct Tolerance {
 
 #[derive(Default)]
 pub(crate) struct Verdict {
+    /// The losses that keep the node out of rotation.
     pub missing: Vec<Loss>,
     pub findings: Vec<Finding>,
 }
 
+/// What a lower count in one model means.
+enum Meaning {
+    /// The operator has accepted the loss.
+    Accepted,
+    /// Expiry or clients explain it.
+    Explained,
+    /// The records were in no file, and ended with the previous process.
+    NeverStored,
+    /// The restart has lost records that a rollback would not recover either.
+    LostForGood,
+    /// A client may have deleted the records, but none was seen to.
+    Unexplained,
+    /// The records are missing, and a rollback may recover them.
+    Missing,
+}
+
+/// Compares the `actual` counts of the restarted database with each part of what is `expected`.
 pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
-    let mut verdict = Verdict::default();
+    let mut missing = Vec::new();
+    let mut findings = Vec::new();
     for part in expected {
-        let Expected { reading, basis, .. } = part;
-        let mut damage = reading.damaged_by(actual);
-        damage.retain(|loss| reading.models.contains_key(&loss.model));
+        // Damage is what no client can cause: a file that yields no record, or a vanished model.
+        let mut damage = part.reading.damaged_by(actual);
+        damage.retain(|loss| part.reading.models.contains_key(&loss.model));
         let damaged = models_of(&damage);
-        let losses = match basis {
-            Basis::Exact => reading.losses(actual),
-            Basis::Drained => merge(reading.losses(actual), damage),
+        let losses = match part.basis {
+            Basis::Exact => part.reading.losses(actual),
+            Basis::Drained => merge(part.reading.losses(actual), damage),
             Basis::Old => damage,
         };
         for loss in losses {
-            let model = &loss.model;
-            let lost = |cause| Finding::Lost(LostData::new(model, loss.records(), cause));
-            let is_served = actual.items(model).is_some();
-            // A client with access can delete records, but cannot remove a route or damage a file.
-            let may_be_clients = *basis != Basis::Exact && is_served && !damaged.contains(model);
-            let finding = if tolerance.accepted.contains(model) {
-                Finding::Accepted(loss)
-            } else if tolerance.unrecoverable.contains(model) && is_served {
-                match tolerance.accepted_earlier.contains(model) {
-                    true => Finding::Accepted(loss),
-                    false => lost(LossCause::Restart),
+            let lost = |cause| Finding::Lost(LostData::new(&loss.model, loss.records(), cause));
+            let is_damaged = damaged.contains(&loss.model);
+            match interpret(&loss, is_damaged, part, actual, tolerance) {
+                Meaning::Accepted => findings.push(Finding::Accepted(loss)),
+                Meaning::Explained => findings.push(Finding::FewerRecords(loss)),
+                Meaning::NeverStored => findings.push(lost(LossCause::Restart)),
+                Meaning::LostForGood => {
+                    findings.extend(name_unsaved_items(loss.clone()));
+                    findings.push(lost(LossCause::Restart));
                 }
-            } else if is_served && part.is_final(&loss, actual) {
-                if !damaged.contains(model) && is_explained(&loss, reading, actual) {
-                    Finding::FewerRecords(loss)
-                } else if tolerance.accepted_earlier.contains(model) {
-                    Finding::Accepted(loss)
-                } else if *basis == Basis::Exact || damaged.contains(model) {
-                    verdict.findings.extend(name_unsaved_items(loss.clone()));
-                    lost(LossCause::Restart)
-                } else {
-                    lost(LossCause::Unexplained)
-                }
-            } else if may_be_clients && is_changing(&loss, [reading, actual]) {
-                Finding::FewerRecords(loss)
-            } else if may_be_clients {
-                lost(LossCause::Unexplained)
-            } else {
-                verdict.missing.push(loss);
-                continue;
-            };
-            verdict.findings.push(finding);
+                Meaning::Unexplained => findings.push(lost(LossCause::Unexplained)),
+                Meaning::Missing => missing.push(loss),
+            }
         }
     }
-    verdict
+    Verdict { missing, findings }
 }
 
-/// Names the tables or collections of a final loss, because `LostData` has only the model.
+fn interpret(
+    loss: &Loss,
+    is_damaged: bool,
+    part: &Expected,
+    actual: &Reading,
+    tolerance: &Tolerance,
+) -> Meaning {
+    let model = &loss.model;
+    if tolerance.accepted.contains(model) {
+        return Meaning::Accepted;
+    }
+    let was_accepted = tolerance.accepted_earlier.contains(model);
+    // Whether the database responds to requests for this model at all.
+    let is_served = actual.items(model).is_some();
+    // A client with access can delete records, but cannot remove a model or damage a file.
+    let may_be_clients = part.basis != Basis::Exact && is_served && !is_damaged;
+
+    if is_served && tolerance.unrecoverable.contains(model) {
+        return match was_accepted {
+            true => Meaning::Accepted,
+            false => Meaning::NeverStored,
+        };
+    }
+    // Keeping the node out of rotation would recover nothing, so only the report is left to choose.
+    if is_served && part.is_final(loss, actual) {
+        return if !is_damaged && is_explained(loss, &part.reading, actual) {
+            Meaning::Explained
+        } else if was_accepted {
+            Meaning::Accepted
+        } else if may_be_clients {
+            Meaning::Unexplained
+        } else {
+            Meaning::LostForGood
+        };
+    }
+    if !may_be_clients {
+        Meaning::Missing
+    } else if is_changing(loss, [&part.reading, actual]) {
+        Meaning::Explained
+    } else {
+        Meaning::Unexplained
+    }
+}
+
+/// Returns a finding that names the tables or collections of a final loss, because `LostData` names only
+/// the model. A model without such parts has one item of its own name, and needs none.
+///
+/// The records are marked as unsaved, because the files from before the restart lack them too.
 fn name_unsaved_items(mut loss: Loss) -> Option<Finding> {
     let Amount::Records { is_unsaved, .. } = &mut loss.amount else {
         return None;
@@ -109,7 +166,8 @@ fn is_changing(loss: &Loss, readings: [&Reading; 2]) -> bool {
     loss.all_items(|model, item| readings.iter().any(|it| it.is_changing(model, item)))
 }
 
-/// Whether expiry or a client accounts for a lower count.
+/// Whether a lower count is explained by a request that outlasted the earlier count, by expiry, or by
+/// clients that were seen to write.
 pub(crate) fn is_explained(loss: &Loss, before: &Reading, after: &Reading) -> bool {
     before.has_running_request
         || loss.all_items(|model, item| before.may_expire(model, item))
@@ -117,22 +175,20 @@ pub(crate) fn is_explained(loss: &Loss, before: &Reading, after: &Reading) -> bo
 }
 
 impl Expected {
-    /// Whether a rollback would recover none of these records (R12).
+    /// Whether a rollback would recover none of these records.
     fn is_final(&self, loss: &Loss, actual: &Reading) -> bool {
         let model = &loss.model;
-        let control = self.control.as_ref().filter(|it| it.items(model).is_some());
-        match (&self.source, control) {
-            (_, Some(control)) => {
-                control.loss(model, actual).is_none()
-                    && !models_of(&control.unread_by(actual)).contains(model)
-            }
-            (Some(_), None) => false,
-            // Expiry must not fail a node that has no other binary or no copy to go back to.
-            (None, None) => {
-                loss.all_items(|model, item| self.reading.may_expire(model, item))
-                    && !models_of(&self.reading.unread_by(actual)).contains(model)
-            }
+        let reads_same_files = |other: &Reading| other.files_unread_by(model, actual).is_empty();
+        if let Some(control) = &self.control
+            && control.items(model).is_some()
+        {
+            return control.loss(model, actual).is_none() && reads_same_files(control);
         }
+        // Without a control run, a rollback to `source` must be assumed to recover the records. If there
+        // is no source, expiry alone must not fail the node.
+        self.source.is_none()
+            && loss.all_items(|model, item| self.reading.may_expire(model, item))
+            && reads_same_files(&self.reading)
     }
 }
 

@@ -1,4 +1,9 @@
-//! The input of the decision about a node's data. Nothing here decides or changes anything.
+//! The input of `decision::decide`, which chooses what happens to a node's data before a binary
+//! starts. `procedure` gathers these facts from the host. Nothing here decides or changes anything.
+//!
+//! The *target* is the binary to start. A *model* is a kind of data, such as `sql`, and a *reading*
+//! holds the record counts that one binary reported. A *trial* runs binaries on a scratch copy of
+//! the data. Data is *verified* once the checks after its last restart have passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,34 +18,40 @@ use super::situation::Situation;
 /// Everything that is known before a binary starts.
 #[derive(Debug, Clone)]
 pub(crate) struct Facts {
+    /// The target, the kind of restart, and the losses that the operator accepts.
     pub task: DataTask,
+    /// Where the database stores each model.
     pub layout: Layout,
+    /// Whether an unverified binary has run, and whether clients could write to it.
     pub situation: Situation,
     pub stage: Stage,
-    /// The binary that wrote the situation's files.
+    /// The binary that wrote the files that `Facts::files` returns.
     pub writer: Digest,
     pub live: Live,
     /// The newest reading of verified data. Clients may have changed anything since.
     pub earlier: Option<Reading>,
-    /// What the process holds in memory and the host cannot export. `None` if it exports nothing.
+    /// The host exports what the database holds only in memory, and imports it into the next
+    /// process. This is what the export leaves out, or `None` if there is no export.
     pub left_by_export: Option<Vec<Loss>>,
-    /// A load balancer moves the node's clients away from their data during its drain.
+    /// During the drain, a load balancer would move clients to a node that lacks their data.
     pub moves_clients: bool,
+    /// The copies of the data directory that the host keeps.
     pub copies: Vec<CopyInfo>,
-    /// What earlier trials and starts showed about the files that no model explains.
+    /// What earlier trials and starts showed about the files that belong to no known model.
     pub file_history: History,
     pub answers: Answers,
 }
 
+/// When the decision is made. A plan decides once before it drains the node, and again afterwards.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Stage {
     /// The node serves, so clients keep changing the files.
     Rehearsal,
     /// The node is out of rotation. The fields are `None` unless this target was rehearsed.
     Drained {
-        /// The models in memory that the target kept.
+        /// The models in memory whose records the target still had after its start in a trial.
         survivors: Option<BTreeSet<String>>,
-        /// What the target of a rollback read, without the models that it could not.
+        /// For a rollback, the target's reading of the models that it read in full.
         readable: Option<Box<Reading>>,
     },
 }
@@ -49,14 +60,18 @@ pub(crate) enum Stage {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Live {
     Counted(Reading),
-    /// `in_use` lists the models in memory that the files show to be in use.
+    /// The process runs, but its count failed.
     Uncounted {
         why: DataError,
+        /// The models in memory that may hold records.
         in_use: BTreeSet<String>,
     },
+    /// No process runs, or the facts describe a copy.
     Stopped,
 }
 
+/// The expensive facts that the decision has asked for so far. Each field answers one kind of
+/// `Question`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answers {
     pub trials: BTreeMap<Trial, Result<TrialOutcome, DataError>>,
@@ -79,7 +94,9 @@ impl Live {
 }
 
 impl Facts {
-    /// Returns the files that hold every acknowledged write.
+    /// Returns the files that the decision is about. These are the live files, unless an unverified
+    /// binary has run on them without clients. The copy from before its start then holds every
+    /// acknowledged write, and cannot be damaged.
     pub(crate) fn files(&self) -> Files {
         match &self.situation {
             Situation::Fenced { copy, .. } => Files::Copy(copy.clone()),
@@ -87,11 +104,16 @@ impl Facts {
         }
     }
 
-    /// Whether the operator has accepted a loss in this model, by its name or through `other-files`.
-    /// `DataPolicy::accepts` tests only the name, because it does not know the host's layout.
+    /// Whether `--accept-loss` covers this model. It may name the model, or `other-files`, which
+    /// includes `Layout::in_other_files`. `DataPolicy::accepts` tests only the model's name.
     pub(crate) fn consent_covers(&self, model: &str) -> bool {
         let accepted = self.task.policy.accepted(&self.layout.in_other_files);
         accepted.contains(model)
+    }
+
+    /// Whether the model is kept in files, and not just in the memory of the process.
+    pub(crate) fn is_stored(&self, model: &str) -> bool {
+        !self.layout.in_memory.contains(model)
     }
 
     pub(crate) fn is_rehearsal(&self) -> bool {
@@ -106,6 +128,7 @@ impl Facts {
         }
     }
 
+    /// Returns the count of the running process, if there is one.
     pub(crate) const fn counted(&self) -> Option<&Reading> {
         match &self.live {
             Live::Counted(reading) => Some(reading),
@@ -176,7 +199,7 @@ pub(crate) mod tests {
             if suspects_loss {
                 facts.answers.after_save.push(Ok(Reading::default()));
             }
-            assert_eq!(facts.trial(trial()).err(), expected);
+            assert_eq!(facts.ask_for_trial(trial()).err(), expected);
         }
     }
 }

@@ -1,13 +1,20 @@
-//! Decides which files an update or a rollback would lose, from listings of the files.
+//! Decides whether an update or a rollback would lose files whose records the host cannot count.
 //!
-//! This module changes no file. Each result becomes a loss, which needs the operator's consent.
-//! An update loses the files that have `collapsed`. The rest of the module concerns rollbacks.
+//! The host counts the records of the *models* (kinds of data) that it knows. A later release may add
+//! a model or a write-ahead log, and those can be judged only from listings of the files (`OtherFiles`).
+//! An update loses the files that have `collapsed`, and `Rollback::risks` returns what a rollback
+//! loses. The caller needs the operator's consent for either.
 //!
-//! The writer is the binary that runs now, and the target is the one that will. A trial starts and
-//! stops one of them on a scratch copy. An entry is a file or directory at the top of the data
-//! directory, and a binary that opens `wal/1` uses the whole entry `wal`.
+//! | Term | Meaning |
+//! |---|---|
+//! | Writer | The binary that wrote the current files. In a rollback, it is the new release |
+//! | Target | The binary to start |
+//! | Trial | A start and a clean stop of a binary on a scratch copy. It also records which files were opened |
+//! | The copy | The data directory as it was saved before the update |
+//! | Entry | A file or directory at the top of the data directory. A binary that opens `wal/1` uses the whole entry `wal` |
+//! | Log | A write-ahead log, whose records a start applies to the models |
 //!
-//! A log is a write-ahead log, whose records a start applies to the models. Three tests are distinct:
+//! Three tests for a log are distinct:
 //!
 //! | Test | The file |
 //! |---|---|
@@ -34,23 +41,24 @@ use aegis_updates_model::data::{
 /// | Is stopped | The files that the target will start on | Each binary runs alone on `now` |
 ///
 /// While it runs, a log is therefore known only by its name, and `target_reads_less` is false.
-/// `Step::check_after_stop` applies the rule again in the second mode.
+/// Once the database has stopped, `Step::check_after_stop` judges the files again in the second mode.
 pub(crate) struct Rollback<'a> {
-    /// The files after the current binary has exited.
+    /// The files after the writer has exited.
     pub now: &'a OtherFiles,
     /// The files in the target's own copy, or in the one that is restored.
     pub copy: &'a OtherFiles,
-    /// What the new release wrote before it served. Each update from the target can add two: its
-    /// rehearsal and its fenced start. Without any, all content counts as client writes.
+    /// Listings of what the new release wrote before any client reached it, in its trial or at its
+    /// real start. Content that is in none of them counts as written by clients.
     pub baselines: Vec<&'a OtherFiles>,
-    /// What a start and a clean stop of the current binary leave of `now`, if that is known.
+    /// What a start and a clean stop of the writer leave of `now`, if that is known.
     pub after_writer: Option<&'a OtherFiles>,
     /// The same for the target.
     pub after_target: Option<&'a OtherFiles>,
+    /// The target is another binary than the writer.
     pub changes_binary: bool,
-    /// Single models return to the state of `copy`.
+    /// The start restores some of the known models from `copy`.
     pub restores_models: bool,
-    /// The target counts fewer records in `now` than the current binary does.
+    /// The target counts fewer records in `now` than the writer does.
     pub target_reads_less: bool,
 }
 
@@ -70,12 +78,12 @@ pub(crate) enum Risk {
 /// What a rollback does to a file that has changed since the copy. The first case that applies counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Case {
-    /// It is no log, and replaces a file of the copy under a name that the target ignores. This case is
-    /// first, because only it also restores the old name.
+    /// The new release has renamed a file of the copy, and the target ignores the new name. This case
+    /// is first, because only it also restores the old name. It does not apply to a log.
     Renamed,
     /// It has client writes, the target ignores it, and the writer's trial shows that it is no log.
     IgnoredModel,
-    /// It has client writes, and the target ignores it.
+    /// It has client writes, the target ignores it, and it is a log or no trial rules that out.
     IgnoredPossibleLog,
     /// It is a log with client writes, and the target reads fewer records.
     UnappliedLog,
@@ -106,8 +114,8 @@ impl Usage {
     }
 }
 
-/// Returns the files that have content in `before`, and that are gone or have collapsed in `after`.
-/// A file is exempt if it `has_wal_name` or `is_text_log`.
+/// Returns the files that have content in `before`, and that are gone or have lost nearly all of it in
+/// `after`. A file is exempt if it `has_wal_name` or `is_text_log`.
 pub(crate) fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
     // A release may apply a log and then empty it. The models' counts show whether it did.
     let mut paths = emptied(before, after);
@@ -123,21 +131,22 @@ pub(crate) fn filled_entries(files: &OtherFiles) -> BTreeSet<String> {
 }
 
 impl Rollback<'_> {
-    /// Returns the files whose content the copy lacks, and the logs whose content only the copy has.
+    /// Returns the files that `risks` must judge: those whose content the copy lacks and, if models are
+    /// restored, the logs whose content only the copy has.
     ///
-    /// Content is compared by `Measure`, because a save can write equal data as different bytes. Digits in
-    /// paths are ignored. These changes therefore go unseen:
+    /// Content is compared by a summary (`Measure`), because a save can write equal data as different
+    /// bytes. Digits in paths are ignored. These changes therefore go unseen:
     ///
     /// - In JSON: renamed keys, swapped values, and new values of floats or of the outermost object's scalars.
     /// - In other files: one that keeps the length, the first byte and the sum of the bytes. In a file
     ///   as small as a header, one that keeps the length.
     /// - In a file too large to read: one that keeps the length, the first byte and the modification time.
     ///
-    /// No later check finds them, unless they lower a count in `verify`. The copy that `save` makes
-    /// before the start holds them until it is deleted.
+    /// No later check finds such a change, unless it lowers a count after the start. It can still be
+    /// recovered from the copy of the live files that precedes every start, while that is kept.
     pub(crate) fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
-        // The target reads a file that every version has, and no version reads another user's.
+        // A common file is one that every version reads, or another user's, which none reads.
         paths.retain(|path| !self.now[*path].is_common);
         if self.restores_models {
             // The copy's models are incomplete without its log.
@@ -176,29 +185,33 @@ impl Rollback<'_> {
         filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
     }
 
-    /// Returns the entries in which no later write can be hidden, provided that there are no risks now.
+    /// Returns the entries that need no second pair of trials after the database's stop, because no later
+    /// write to them can be hidden from the target. The result is valid only if `risks` is empty.
     ///
     /// New content is hidden only in an entry that the new release uses and the target does not. An
     /// entry is therefore safe if the target uses it, or if the new release does not. That takes both
     /// trials to show.
     ///
-    /// The caller skips the whole rule if every suspect is in such an entry and none `has_wal_name`. That
+    /// The caller skips `risks` if every suspect is in such an entry and none `has_wal_name`. That
     /// saves two trials while the database is down, and rests on two assumptions:
     ///
     /// - No file becomes `Destroyed`: the target treats later content as it did the trial's.
     /// - The entry has no log under another name. An entry that the writer's stop leaves empty is never
     ///   returned, but a log that keeps a header, or shares its entry with other content, is missed.
     ///
-    /// If either is wrong, only the counts in `verify` and the copy from `save` remain, as for `suspects`.
+    /// If either is wrong, the loss goes unseen, like the changes that `suspects` misses.
     pub(crate) fn safe_entries(&self) -> BTreeSet<String> {
         let comparison = Comparison::of(self);
-        let (Some(by_writer), Some(by_target)) = (comparison.by_writer, comparison.by_target)
+        let (Some(used_by_writer), Some(used_by_target)) =
+            (comparison.used_by_writer, comparison.used_by_target)
         else {
             return BTreeSet::new();
         };
-        let of_release = &by_writer | &comparison.introduced_entries;
+        let used_by_release = &used_by_writer | &comparison.introduced_entries;
         let mut entries = self.after_writer.map(filled_entries).unwrap_or_default();
-        entries.retain(|it| by_target.contains(it.as_str()) || !of_release.contains(it.as_str()));
+        entries.retain(|entry| {
+            used_by_target.contains(entry.as_str()) || !used_by_release.contains(entry.as_str())
+        });
         entries
     }
 
@@ -208,10 +221,14 @@ impl Rollback<'_> {
     /// safe. If opens were not observed, every entry that the copy lacks counts as created.
     fn introduced(&self) -> BTreeSet<&str> {
         let old: BTreeSet<&str> = self.copy.keys().map(|path| entry_of(path)).collect();
-        let files = self.baselines.iter().copied().flatten();
-        let own =
-            files.filter(|(path, file)| file.was_opened.unwrap_or(!old.contains(entry_of(path))));
-        own.map(|(path, _)| entry_of(path)).collect()
+        let mut introduced = BTreeSet::new();
+        for (path, file) in self.baselines.iter().copied().flatten() {
+            let entry = entry_of(path);
+            if file.was_opened.unwrap_or(!old.contains(entry)) {
+                introduced.insert(entry);
+            }
+        }
+        introduced
     }
 }
 
@@ -224,13 +241,15 @@ struct Comparison<'a> {
     consumed: Option<BTreeSet<&'a str>>,
     /// The files that have `collapsed` under the target and not the writer. `None` without a trial.
     destroyed: Option<BTreeSet<String>>,
-    /// The files of the copy that no longer exist, by `family`.
+    /// The files of the copy that no longer exist, by `family`: their path without digits and extension.
     vanished: BTreeMap<String, Vec<String>>,
     /// The entries that the writer used in its trial. `None` if unknown.
-    by_writer: Option<BTreeSet<&'a str>>,
+    used_by_writer: Option<BTreeSet<&'a str>>,
     /// The same for the target.
-    by_target: Option<BTreeSet<&'a str>>,
+    used_by_target: Option<BTreeSet<&'a str>>,
+    /// The entries that have content in the copy.
     copy_entries: BTreeSet<String>,
+    /// See `Rollback::introduced`.
     introduced_entries: BTreeSet<&'a str>,
 }
 
@@ -247,26 +266,27 @@ impl<'a> Comparison<'a> {
         Self {
             rollback,
             written_by_clients: gained(now, &rollback.baselines),
-            // The writer knows its own log best. If it has no trial, a file that the target empties
-            // may be a log too. It also counts as `destroyed`, unless `collapsed` exempts its name.
-            // Only counts show whether the target applied a file that `has_wal_name`: `UnappliedLog`
-            // compares them if both binaries have a trial, and `procedure::verify` does after the start.
+            // The writer's trial shows best which files are logs. Without it, a file that the target
+            // empties may be a log too. Whether the target applied such a log or dropped it shows
+            // only in the record counts: see `Case::UnappliedLog`.
             consumed: after_writer.or(after_target).map(|it| emptied(now, it)),
             destroyed: after_target.map(|it| BTreeSet::from_iter(collapsed(kept_by_writer, it))),
             vanished,
-            by_writer: after_writer.and_then(|it| used_entries(now, it)),
-            by_target: after_target.and_then(|it| used_entries(now, it)),
+            used_by_writer: after_writer.and_then(|it| used_entries(now, it)),
+            used_by_target: after_target.and_then(|it| used_entries(now, it)),
             copy_entries: filled_entries(copy),
             introduced_entries: rollback.introduced(),
         }
     }
 
+    /// Classifies one of the `Rollback::suspects`.
     fn case(&self, path: &str) -> Case {
         let is_log = self.is_log(path);
         let is_ignored = self.is_ignored(path);
         let has_writes = self.written_by_clients.contains(path);
         let has_content = has_writes || self.copy_has_entry_of(path);
-        if is_ignored && !is_log && self.vanished.contains_key(&family(path)) {
+        let replaces_old_file = self.vanished.contains_key(&family(path));
+        if is_ignored && !is_log && replaces_old_file {
             Case::Renamed
         } else if has_writes && is_ignored && !is_log && self.rollback.after_writer.is_some() {
             Case::IgnoredModel
@@ -288,14 +308,14 @@ impl<'a> Comparison<'a> {
         let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
         // Neither binary touches the entry, so it is an operator's, whatever its name.
         let is_foreign = !self.introduced_entries.contains(entry_of(path))
-            && Usage::of(path, self.by_writer.as_ref()) == Usage::Unused
-            && Usage::of(path, self.by_target.as_ref()) == Usage::Unused;
+            && Usage::of(path, self.used_by_writer.as_ref()) == Usage::Unused
+            && Usage::of(path, self.used_by_target.as_ref()) == Usage::Unused;
         is_consumed || (has_wal_name(path) && !is_foreign)
     }
 
     /// Whether the writer needs the file, and the target is another binary that does not use it.
     fn is_ignored(&self, path: &str) -> bool {
-        let writer_needs = match Usage::of(path, self.by_writer.as_ref()) {
+        let writer_needs = match Usage::of(path, self.used_by_writer.as_ref()) {
             // It was seen to use the entry before it served, which a later trial cannot refute.
             _ if self.introduced_entries.contains(entry_of(path)) => true,
             Usage::Used => true,
@@ -303,7 +323,7 @@ impl<'a> Comparison<'a> {
             // It is assumed to need every log, and all that has appeared since the update.
             Usage::Untried => self.is_log(path) || !self.copy_has_entry_of(path),
         };
-        let target_uses = match Usage::of(path, self.by_target.as_ref()) {
+        let target_uses = match Usage::of(path, self.used_by_target.as_ref()) {
             Usage::Used => true,
             Usage::Unused => false,
             // The copy holds the files as the target left them, so it is assumed to know only those.

@@ -1,51 +1,91 @@
-//! Forecasts a rollback during the rehearsal of an update. The result only informs the operator:
-//! a real rollback gathers its own evidence.
+//! Predicts, during the rehearsal of an update, what a later rollback would convert or lose.
+//!
+//! The rehearsal runs the new binary on a scratch copy of the data, and then the old binary on the
+//! files that the new one has saved. Such a run is a *trial*, and the record counts of one binary are
+//! its *reading*. A record that only the new binary reads would be at stake in a rollback.
+//!
+//! The prediction only informs the operator. A real rollback gathers its own evidence.
 
-use aegis_updates_model::data::{Finding, Loss, Read, Reading};
+use aegis_updates_model::data::{DataError, Finding, Loss, Read, Reading, Trial};
 
 use super::facts::Facts;
-use super::questions::Stop;
-use super::trials::{compares_values, writer_then_target};
-use super::unreadable::shrunk_without_expiry;
+use super::two_readings::shrunk_without_expiry;
 
-/// Returns what a rollback would convert or lose, and how long its restart took.
-pub(crate) fn rollback(facts: &Facts, new: &Reading, old: Read<'_>) -> Result<Vec<Finding>, Stop> {
-    let Ok(old) = old else {
-        return Ok(vec![Finding::RollbackWouldLose(Vec::new())]);
-    };
-    let losses = unread_by_old(facts, new, old)?;
-    // A file that was already unread before the update does not prevent a conversion. Without a live
-    // count, the writer's trial shows those files, if it ran anyway.
-    let before = match facts.counted() {
-        None if compares_values(facts) => writer_then_target(facts)?.writer,
-        live => live,
-    };
-    let can_convert = |loss: &Loss| {
-        facts.layout.convertible.contains(&loss.model)
-            && new.reads_all_files(&loss.model, before.unwrap_or(&Reading::default()))
-    };
-    let (converted, lost): (Vec<_>, Vec<_>) = losses.into_iter().partition(can_convert);
-    let as_finding = |loss: Loss| Finding::RollbackConverts { model: loss.model };
-    let mut findings: Vec<Finding> = converted.into_iter().map(as_finding).collect();
-    findings.extend((!lost.is_empty()).then_some(Finding::RollbackWouldLose(lost)));
-    let restart_ms = old.run.as_ref().map(|run| run.restart_ms);
-    findings.extend(restart_ms.map(|took_ms| Finding::RollbackRestart { took_ms }));
-    Ok(findings)
+pub(super) enum Forecast {
+    /// The notes for the operator.
+    Complete(Vec<Finding>),
+    /// The host must run this trial and store its outcome in `Facts::answers`. The forecast is then
+    /// made again.
+    NeedsTrial(Trial),
+    /// The host could not run the trial that was requested.
+    TrialFailed(DataError),
 }
 
-fn unread_by_old(facts: &Facts, new: &Reading, old: &Reading) -> Result<Vec<Loss>, Stop> {
-    let mut losses = Vec::new();
+/// Compares the new binary's reading with that of the old binary, which ran after it.
+///
+/// `before_update` is what the old binary read before the new one touched the files, if that is known.
+pub(super) fn rollback(
+    facts: &Facts,
+    before_update: Option<&Reading>,
+    new: &Reading,
+    old: Read<'_>,
+) -> Forecast {
+    let Ok(old) = old else {
+        // With an empty list, this finding reports that the old binary does not start.
+        return Forecast::Complete(vec![Finding::RollbackWouldLose(Vec::new())]);
+    };
+    let mut unread_by_old = Vec::new();
     for loss in new.losses(old) {
-        // Records that expired between the two steps are gone before a second trial begins.
-        if loss.all_items(|model, item| new.may_expire(model, item))
-            && let again =
-                facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model)?
-            && let [Ok(later), Ok(old_again)] = again.readings()
-        {
-            losses.extend(shrunk_without_expiry(new, old, later).loss(&loss.model, old_again));
+        if !loss.all_items(|model, item| new.may_expire(model, item)) {
+            unread_by_old.push(loss);
+            continue;
+        }
+        // These records may simply have expired between the two readings. A second trial of both
+        // binaries shows whether the difference repeats.
+        let trial = facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model);
+        let outcome = match facts.answers.trials.get(&trial) {
+            None => return Forecast::NeedsTrial(trial),
+            Some(Err(why)) => return Forecast::TrialFailed(why.clone()),
+            Some(Ok(outcome)) => outcome,
+        };
+        if let [Ok(new_again), Ok(old_again)] = outcome.readings() {
+            let expected = shrunk_without_expiry(new, old, new_again);
+            unread_by_old.extend(expected.loss(&loss.model, old_again));
         } else {
-            losses.push(loss);
+            // One of the binaries did not start again, so the first difference stands.
+            unread_by_old.push(loss);
         }
     }
-    Ok(losses)
+    let mut findings = describe_losses(facts, before_update, new, unread_by_old);
+    if let Some(run) = &old.run {
+        let took_ms = run.restart_ms;
+        findings.push(Finding::RollbackRestart { took_ms });
+    }
+    Forecast::Complete(findings)
+}
+
+/// Returns a finding for each model that a rollback would convert, and one for all that it would lose.
+///
+/// To convert a model, the new binary exports it in a form that the old one reads. It must therefore
+/// read all of the model's files, apart from those that were unreadable before the update.
+fn describe_losses(
+    facts: &Facts,
+    before_update: Option<&Reading>,
+    new: &Reading,
+    unread_by_old: Vec<Loss>,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let mut lost = Vec::new();
+    for loss in unread_by_old {
+        let can_convert = facts.layout.convertible.contains(&loss.model)
+            && new.reads_all_files(&loss.model, before_update.unwrap_or(&Reading::default()));
+        match can_convert {
+            true => findings.push(Finding::RollbackConverts { model: loss.model }),
+            false => lost.push(loss),
+        }
+    }
+    if !lost.is_empty() {
+        findings.push(Finding::RollbackWouldLose(lost));
+    }
+    findings
 }

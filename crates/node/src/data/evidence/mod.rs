@@ -1,77 +1,90 @@
-//! Establishes, from trials, what starting the target binary would lose.
+//! Establishes what a start of another binary would lose. It changes no file and permits no start:
+//! `decision` takes the losses, and requires the operator's consent for them.
 //!
-//! Nothing here changes a file or permits a start. Trials run on scratch copies, and `decision`
-//! requires consent for the losses. If a trial has not run yet, `?` returns `Stop::Ask`, and the
-//! decision is repeated with the answer. If it cannot run, `?` returns `Stop::Objection`.
+//! These terms are used throughout the module:
 //!
-//! | The target in its trial | Result of `gather` |
+//! | Term | Meaning |
 //! |---|---|
-//! | Reports the wrong version | A hold |
-//! | Fails to start | Its error, or a hold if the copy was torn by concurrent writes |
+//! | Target | The binary to start |
+//! | Writer | The binary that wrote the data files |
+//! | Model | A kind of data, such as `sql` or `documents`. Its *items* are its tables or collections |
+//! | Trial | A run of one or more binaries, in turn, on a scratch copy of the files |
+//! | Reading | The record counts that one binary reported, in a trial or on the live node |
+//! | Rehearsal | The check while the node still serves. It is repeated after the drain |
+//! | Torn | A model's files changed while they were copied, so the trial proves nothing about it |
+//!
+//! `gather` is the entry point:
+//!
+//! | The target in its trial | Result |
+//! |---|---|
+//! | Reports the wrong version | A refusal |
+//! | Fails to start | Its error, or a refusal if the copy was torn |
 //! | Starts on an intact copy | The losses that `unreadable` finds |
-//! | Starts on a torn copy, in the rollback of a drained node | A hold |
+//! | Starts on a torn copy, in the rollback of a drained node | A refusal |
 //! | Starts on a torn copy otherwise | The losses in the intact models, and a finding for each torn one |
 //!
-//! The target is the binary to start, and the writer is the one that wrote the files. Four checks ask
-//! what is wrong with a reading, `after`, that was not wrong with a reference, `before`:
-//!
-//! | Term | Call | In `after` |
-//! |---|---|---|
-//! | Hidden records | `before.hidden_by(after)` | The binary lacks a model in which `before` counted records |
-//! | Ignored files | `before.ignored_by(after)` | The binary lacks a model whose files have content |
-//! | Unread files | `before.unread_by(after)` | The binary has the model, but gets no record from these files |
-//! | Damage | `before.damaged_by(after)` | Files are unread, or a model is empty and no file confirms that |
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
+mod damage;
 pub(super) mod facts;
 mod file_risks;
 mod forecast;
 pub mod outage;
 mod questions;
+mod renamed_tables;
 pub mod replication;
 mod restore_cost;
 pub mod row_gaps;
 mod situation;
 mod trials;
+mod two_readings;
 mod unreadable;
 mod unsaved;
 mod without_trial;
 
 pub(super) use self::facts::{Answers, Facts, Live, Stage};
 pub(super) use self::file_risks::{Risk, Rollback, collapsed, filled_entries};
+use self::forecast::Forecast;
 pub(super) use self::questions::{Question, Stop};
 pub(super) use self::restore_cost::cost_of_restore;
 pub(super) use self::situation::Situation;
 use self::trials::{
-    TargetTrial, compares_values, forecasts_rollback, target_trial, writer_then_target,
+    TargetTrial, ask_for_pair_trial, ask_for_target_trial, compares_values, forecasts_rollback,
 };
 pub(super) use self::without_trial::{lost_with_process, unrehearsed};
 use aegis_updates_model::data::{DataError, Finding, Loss, Objection, Read, Reading, models_of};
 use aegis_updates_model::plans::version;
 
+/// What the trials showed about a start of the target.
 pub(super) struct Evidence<'a> {
+    /// The target's reading, or why it did not start.
     pub target: Read<'a>,
+    /// The data that the target did not read.
     pub shortfall: unreadable::Shortfall,
+    /// Notes for the operator. They need no consent.
     pub findings: Vec<Finding>,
 }
 
 impl Evidence<'_> {
-    /// Returns what the target read of the models that need no second trial after the drain.
+    /// Returns the target's reading of the models that it read in full, so that they need no second
+    /// trial after the drain. Returns `None` if the trials proved that of no model.
     pub(crate) fn proven_readable(&self) -> Option<Reading> {
-        let target = self
-            .target
-            .ok()
-            .filter(|_| !self.shortfall.is_inconclusive)?;
+        if self.shortfall.is_inconclusive {
+            return None;
+        }
         let unproven = &models_of(&self.shortfall.unreadable) | &self.shortfall.torn;
-        Some(target.only(|model| !unproven.contains(model)))
+        Some(self.target.ok()?.only(|model| !unproven.contains(model)))
     }
 }
 
-/// Tries the target on the files.
+/// Asks for the target's trial, and returns what it shows.
 pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
-    let trial = target_trial(facts)?;
+    let trial = ask_for_target_trial(facts)?;
     let target = match (trial.target, trial.torn.first()) {
         (Ok(reading), _) => reading,
-        (Err(_), Some(model)) => return Err(hold_for_torn(model)),
+        // The torn files may be why the target failed.
+        (Err(_), Some(model)) => return Err(refuse_torn(model)),
         (Err(failure), None) => {
             return Ok(Evidence {
                 target: Err(failure),
@@ -82,21 +95,30 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     };
     let mut findings = Vec::from_iter(check_version(facts.task.version.as_deref(), target)?);
     let mut shortfall = unreadable::find(facts, target, trial.torn)?;
+    let pair = match compares_values(facts) {
+        true => Some(ask_for_pair_trial(facts)?),
+        false => None,
+    };
     if forecasts_rollback(facts) {
-        findings.extend(forecast::rollback(facts, target, trial.rollback)?);
+        let writer = pair.as_ref().and_then(|pair| pair.writer);
+        let before_update = facts.counted().or(writer);
+        match forecast::rollback(facts, before_update, target, trial.rollback) {
+            Forecast::Complete(notes) => findings.extend(notes),
+            Forecast::NeedsTrial(next) => return Err(Stop::Ask(Question::Trial(next))),
+            Forecast::TrialFailed(why) => return Err(Objection::Failed(why).into()),
+        }
     }
-    if compares_values(facts) {
-        findings.extend(uncompared(&writer_then_target(facts)?));
-    }
+    findings.extend(pair.iter().flat_map(uncompared_values));
     // A torn file proves nothing. An update is checked again after its restart, when it can still be
     // undone, but a rollback would replace a healthy process.
-    let (unreadable, torn) = (&mut shortfall.unreadable, &shortfall.torn);
     let is_last_check = facts.task.is_rollback && !facts.is_rehearsal();
-    if is_last_check && let Some(model) = torn.first() {
-        return Err(hold_for_torn(model));
+    if is_last_check && let Some(model) = shortfall.torn.first() {
+        return Err(refuse_torn(model));
     }
-    unreadable.retain(|loss| !torn.contains(&loss.model));
-    findings.extend(torn.iter().cloned().map(|model| Finding::Torn { model }));
+    for model in shortfall.torn.clone() {
+        shortfall.unreadable.retain(|loss| loss.model != model);
+        findings.push(Finding::Torn { model });
+    }
     Ok(Evidence {
         target: Ok(target),
         shortfall,
@@ -104,27 +126,31 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     })
 }
 
-fn hold_for_torn(model: &str) -> Stop {
+fn refuse_torn(model: &str) -> Stop {
     let model = model.to_owned();
     Objection::NotRehearsed(DataError::Torn { model }).into()
 }
 
-/// Returns what only the live process holds, for a rollback that needs no trial otherwise. Unchanged
-/// files say nothing about those records. The rollback proceeds if the trial cannot run.
+/// Returns the records that the live process holds and does not save.
+///
+/// This is for a rollback whose target is known to read the files. That rollback still loses the
+/// records that are in no file. It proceeds if the trial cannot run.
 pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
-    // Only a regular save tells a record that is never saved from one that is not saved yet. Waiting
-    // for that save is left to the rehearsal, while the node still serves.
+    // Only a regular save distinguishes a record that is never saved from one that is not saved yet.
+    // Waiting for that save is left to the rehearsal, while the node still serves.
     let can_check = facts.layout.saves_regularly && facts.counted().is_some();
     if !can_check || !facts.is_rehearsal() || facts.task.policy.skip_rehearsal {
         return Ok(Vec::new());
     }
     match gather(facts) {
+        Ok(evidence) => Ok(evidence.shortfall.unsaved),
         Err(Stop::Objection(Objection::NotRehearsed(_))) => Ok(Vec::new()),
-        evidence => Ok(evidence?.shortfall.unsaved),
+        Err(request_or_refusal) => Err(request_or_refusal),
     }
 }
 
-/// Compares versions as the check after the restart does. An unknown version is left to that check.
+/// Refuses a target that reported another version than the plan expects. If either version is
+/// unknown, the check after the restart decides.
 fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Finding>, Stop> {
     let reported = target.run.as_ref().and_then(|run| run.version.clone());
     let Some((reported, expected)) = reported.zip(expected) else {
@@ -137,8 +163,8 @@ fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Find
     Err(Objection::WrongVersion { reported, expected }.into())
 }
 
-/// Reports the values that the trial of both binaries could not compare.
-fn uncompared(pair: &TargetTrial<'_>) -> Vec<Finding> {
+/// Reports the data of which the trial of both binaries compared only counts, and no values.
+fn uncompared_values(pair: &TargetTrial<'_>) -> Vec<Finding> {
     let (Some(writer), Ok(_)) = (pair.writer, pair.target) else {
         return vec![Finding::ValuesNotCompared];
     };

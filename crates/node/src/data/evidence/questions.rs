@@ -1,7 +1,19 @@
-//! The facts that are expensive to gather, and how the pure decision asks for them.
+//! Lets the decision about a node's data request facts that are expensive to gather.
 //!
-//! The decision looks such a fact up in `Answers`. A missing or failed answer stops it, so neither
-//! can be taken for evidence.
+//! The decision is a pure function, so it cannot itself run a *trial*: a start of database binaries
+//! on a scratch copy of the data. It calls an `ask_` method, which looks in `Facts::answers`:
+//!
+//! | The answer | Result | What follows |
+//! |---|---|---|
+//! | Is there | `Ok` | The decision continues |
+//! | Is missing | `Stop::Ask` | `procedure::questions` gathers it, and runs the whole decision again |
+//! | Is an error | `Stop::Objection` | The start is refused |
+//!
+//! Neither a missing nor a failed answer can therefore be taken for evidence.
+//!
+//! A failed trial has two possible refusals. The message of `Objection::NotRehearsed` may advise
+//! `--skip-rehearsal`. Once a loss is suspected, that advice would lose the data, so the refusal is
+//! `Objection::Failed` instead.
 
 use std::collections::BTreeSet;
 
@@ -15,23 +27,25 @@ use super::facts::Facts;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Question {
     Trial(Trial),
-    /// Which models' live files differ from those in this copy?
+    /// The models (kinds of data) whose live files differ from those in this copy.
     Changes(CopyId),
-    /// Which of these files does no model explain?
+    /// A listing of those of these files that belong to no known model.
     OtherFiles(Files),
-    /// What does the live database hold by now?
+    /// A second count of the live database.
     Recount,
-    /// What does it hold once it has saved again? This discards the answers to all other questions.
+    /// A count of the live database after its next save. The save changes the files, so this
+    /// discards the answers to all other questions.
     AfterSave,
-    /// What does the writer export of this model?
+    /// An export of this model, in a form that every version reads.
     Convert(String),
 }
 
-/// Why the decision is not a start.
+/// Why the decision has ended without permitting a start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Stop {
-    /// `procedure` gathers the fact, and runs the decision again.
+    /// The decision needs this fact, and must run again once the host has gathered it.
     Ask(Question),
+    /// The start is refused.
     Objection(Objection),
 }
 
@@ -42,68 +56,49 @@ impl From<Objection> for Stop {
 }
 
 impl Facts {
-    pub(crate) fn trial(&self, trial: Trial) -> Result<&TrialOutcome, Stop> {
+    pub(crate) fn ask_for_trial(&self, trial: Trial) -> Result<&TrialOutcome, Stop> {
+        // The decision waits for a save only after a trial has found too few records.
+        let suspects_loss = !self.answers.after_save.is_empty();
         match self.answers.trials.get(&trial) {
             Some(Ok(outcome)) => Ok(outcome),
-            // An earlier trial has shown a shortfall, so the refusal must not advise skipping trials.
-            Some(Err(why)) if !self.answers.after_save.is_empty() => {
-                Err(Objection::Failed(why.clone()).into())
-            }
+            Some(Err(why)) if suspects_loss => Err(Objection::Failed(why.clone()).into()),
             Some(Err(why)) => Err(Objection::NotRehearsed(why.clone()).into()),
             None => Err(Stop::Ask(Question::Trial(trial))),
         }
     }
 
-    /// Returns what the target reads if it runs alone on these files.
-    pub(crate) fn target_alone(&self, files: &Files) -> Result<Read<'_>, Stop> {
+    /// Asks for a trial in which the target, the binary to start, runs alone on these files.
+    pub(crate) fn ask_what_target_reads(&self, files: &Files) -> Result<Read<'_>, Stop> {
         let trial = Trial::new(files, &[self.task.target]);
-        Ok(self.trial(trial)?.reading())
+        Ok(self.ask_for_trial(trial)?.reading())
     }
 
-    /// Returns a further trial after a shortfall in `model`. If it fails, the refusal does
-    /// not advise skipping trials.
-    pub(crate) fn confirming_trial(
+    /// Describes a second trial, which checks a suspected loss in `model`.
+    pub(crate) fn confirming_trial(&self, binaries: &[Digest], model: &str) -> Trial {
+        let mut trial = Trial::new(&self.files(), binaries);
+        // Answers are looked up by trial. Hashing the model makes this one differ from the first.
+        trial.digests.insert(model.to_owned());
+        trial
+    }
+
+    pub(crate) fn ask_for_confirming_trial(
         &self,
         binaries: &[Digest],
         model: &str,
     ) -> Result<&TrialOutcome, Stop> {
-        // Naming the model also keeps the first trial from being taken as the answer.
-        let mut trial = Trial::new(&self.files(), binaries);
-        trial.digests.insert(model.to_owned());
-        match self.trial(trial) {
-            Err(Stop::Objection(Objection::NotRehearsed(why))) => {
-                Err(Objection::Failed(why).into())
-            }
-            result => result,
+        let trial = self.confirming_trial(binaries, model);
+        match self.answers.trials.get(&trial) {
+            Some(Ok(outcome)) => Ok(outcome),
+            Some(Err(why)) => Err(Objection::Failed(why.clone()).into()),
+            None => Err(Stop::Ask(Question::Trial(trial))),
         }
     }
 
-    /// Whether a trial of the current files has read too little of a stored model, without consent.
-    pub(crate) fn has_seen_shortfall(&self) -> bool {
-        let trials = self.answers.trials.iter();
-        let trials = trials.filter(|(trial, _)| trial.files == self.files());
-        let mut outcomes = trials.flat_map(|(_, outcome)| outcome);
-        outcomes.any(|outcome| self.shows_shortfall(outcome))
-    }
-
-    fn shows_shortfall(&self, outcome: &TrialOutcome) -> bool {
-        let [first] = outcome.readings();
-        let before = self.counted().or(first.ok());
-        let mut losses = Vec::new();
-        for read in outcome.steps.iter().flatten() {
-            losses.extend(self.earlier.clone().unwrap_or_default().damaged_by(read));
-            losses.extend(before.into_iter().flat_map(|it| it.losses(read)));
-        }
-        let excused = &outcome.torn | &self.layout.in_memory;
-        let mut models = losses.iter().map(|loss| &loss.model);
-        models.any(|model| !excused.contains(model) && !self.consent_covers(model))
-    }
-
-    /// Returns the models whose files may differ from those in `copy`.
-    pub(crate) fn changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
+    /// Asks for the models whose current files may differ from those in `copy`.
+    pub(crate) fn ask_what_changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
         match &self.files() {
             Files::Copy(current) if current == copy => Ok(BTreeSet::new()),
-            // Two copies are never compared, so anything may differ.
+            // The host cannot compare two copies, so anything may differ.
             Files::Copy(_) => {
                 let mut all = self.layout.restorable.clone();
                 all.insert(OTHER_FILES.to_owned());
@@ -116,12 +111,37 @@ impl Facts {
         }
     }
 
-    pub(crate) fn recount(&self) -> Result<&Reading, Stop> {
+    /// Asks for a second count of the live database, which only a suspected loss calls for.
+    pub(crate) fn ask_for_recount(&self) -> Result<&Reading, Stop> {
         match &self.answers.recount {
             Some(Ok(reading)) => Ok(reading),
-            // Only a suspected loss leads here, so the refusal must not advise skipping the check.
             Some(Err(why)) => Err(Objection::Failed(why.clone()).into()),
             None => Err(Stop::Ask(Question::Recount)),
         }
+    }
+
+    /// Whether a finished trial of the current files suggests a loss that the operator has not
+    /// accepted. A refusal must then not advise `--skip-rehearsal`.
+    pub(crate) fn has_seen_shortfall(&self) -> bool {
+        self.answers.trials.iter().any(|(trial, outcome)| {
+            trial.files == self.files() && outcome.as_ref().is_ok_and(|it| self.shows_shortfall(it))
+        })
+    }
+
+    /// Whether a binary of the trial found damaged files, or fewer records than the live database
+    /// holds. Without a live count, the trial's first binary is the reference.
+    fn shows_shortfall(&self, outcome: &TrialOutcome) -> bool {
+        let [first] = outcome.readings();
+        let reference = self.counted().or(first.ok());
+        let last_verified = self.earlier.clone().unwrap_or_default();
+        let mut losses = Vec::new();
+        for reading in outcome.steps.iter().flatten() {
+            losses.extend(last_verified.damaged_by(reading));
+            losses.extend(reference.iter().flat_map(|it| it.losses(reading)));
+        }
+        // A trial proves nothing about files that changed while they were copied, or about memory.
+        let excused = &outcome.torn | &self.layout.in_memory;
+        let mut models = losses.iter().map(|loss| &loss.model);
+        models.any(|model| !excused.contains(model) && !self.consent_covers(model))
     }
 }

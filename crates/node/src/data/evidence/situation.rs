@@ -1,7 +1,12 @@
-//! Names the situation that a node's data is in, which determines the files that can be trusted.
+//! Determines which of a node's files can be trusted, from what has run on them during a restart.
 //!
-//! Only `Fenced` lets a copy replace the live files without consent, and it needs proof that no
-//! client has written. Any doubt yields `Exposed`.
+//! A restart can take several attempts, such as an update and then its rollback. They share one
+//! *origin*: the last binary whose data passed the checks, and the copy of its files. A binary that
+//! has started since is *unverified*. A *fence* is an unbroken period in which the host shuts all
+//! clients out.
+//!
+//! Only `Fenced` lets the origin's copy replace the live files without the operator's consent. It
+//! needs proof that no client has written, so any doubt yields `Exposed`.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +20,10 @@ pub(crate) enum Situation {
     /// Only a verified binary has run on the live files. Ends with the next planned start.
     Verified,
     /// An unverified binary has run, and clients were shut out throughout. The live files may be
-    /// damaged, and hold nothing that `copy` lacks. Ends with the verification or the fence.
+    /// damaged, and hold nothing that `copy` lacks. Ends when the data is verified or the fence ends.
     Fenced {
         copy: CopyId,
-        /// Restoring the copy undoes a conversion that an earlier attempt made.
+        /// An earlier attempt converted data for an older binary. Restoring the copy undoes that.
         was_converted: bool,
         /// What the unverified binary lost, if the task retries that same binary.
         lost_by_target: Vec<Loss>,
@@ -27,14 +32,15 @@ pub(crate) enum Situation {
     /// `missing`, and no copy is known to be current. Ends with the verification.
     Exposed {
         missing: Vec<Loss>,
-        /// The models that an earlier attempt lacked, unless that loss was accepted. New records
-        /// can hide it from a count.
+        /// The models (kinds of data) in which an earlier attempt lost records without consent.
+        /// New records can hide that loss from a count.
         suspect: BTreeSet<String>,
     },
 }
 
 impl Situation {
-    /// `in_memory` are the models that the host carries from one process to the next.
+    /// Classifies the restart in `records` for a start of `target`. `fence` is the current fence.
+    /// `in_memory` are the models that the host exports from one process and imports into the next.
     pub(crate) fn of(
         records: &Records,
         fence: Option<&Fence>,
@@ -44,8 +50,8 @@ impl Situation {
         let restart = match records.restart() {
             Some(Restart::Planned(_)) | None => return Self::Verified,
             // The restore of a `--back-up-data` copy gives a verified binary its own files back.
-            // Half-restored files reach a decision only if it replaces all of them, or if their copy
-            // is gone and they are all that is left: see `Step::require_repair`.
+            // If that restore was interrupted, `Step::require_repair` has refused every task that would
+            // not repeat it, unless the copy is gone and the mixed files are all that is left.
             Some(restart) if restart.restores_backup() => return Self::Verified,
             Some(restart) => restart,
         };
@@ -55,7 +61,7 @@ impl Situation {
             missing.retain(|loss| !in_memory.contains(&loss.model));
         }
         match &restart.origin().copy {
-            Some((copy, then)) if is_unbroken(then.as_ref(), fence) => {
+            Some((copy, fence_at_copy)) if is_unbroken(fence_at_copy.as_ref(), fence) => {
                 let is_retry = restart.last_binary() == target && target != restart.origin().binary;
                 Self::Fenced {
                     copy: copy.clone(),
@@ -70,12 +76,12 @@ impl Situation {
         }
     }
 
-    /// Whether the return to the copy undoes a conversion, which must then be repeated.
+    /// Whether restoring the origin's copy undoes a conversion, which must then be repeated.
     pub(crate) const fn undoes_conversion(&self) -> bool {
         matches!(self, Self::Fenced { was_converted, .. } if *was_converted)
     }
 
-    /// Returns what those files are known to lack.
+    /// Returns what the trusted files are known to lack. The origin's copy lacks nothing.
     pub(crate) fn missing(&self) -> Vec<Loss> {
         match self {
             Self::Exposed { missing, .. } => missing.clone(),

@@ -1,44 +1,57 @@
-//! Chooses which binaries a trial runs on its scratch copy, and in which order.
+//! Chooses which binaries a trial runs, and in which order.
+//!
+//! A *trial* starts database binaries, one after the other, on one scratch copy of the data, and
+//! counts the records that each reads. The *target* is the binary that the node is to run, and the
+//! *writer* is the one that wrote the files. A *model* is a kind of data, such as `sql`.
+//!
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::data::{Loss, Read, Reading, Trial};
+use aegis_updates_model::data::{Read, Reading, Trial};
 
 use super::facts::Facts;
 use super::questions::Stop;
 use super::situation::Situation;
 
-/// What the target read in a trial, and what the writer read on the same copy.
+/// What each binary read in a trial that includes the target, in the order in which they ran.
 pub(crate) struct TargetTrial<'a> {
-    /// `None` unless the writer ran first, and started.
+    /// `None` if the writer was not run before the target, or did not start.
     pub writer: Option<&'a Reading>,
     pub target: Read<'a>,
-    /// The writer on the files that the target has saved. It runs only if `forecasts_rollback`.
+    /// What the writer read from the files that the target has saved, as it would after a rollback.
+    /// This step runs only if `forecasts_rollback`.
     pub rollback: Read<'a>,
+    /// The models whose files changed while they were copied. The trial proves nothing about them.
     pub torn: &'a BTreeSet<String>,
 }
 
-/// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
+/// Whether the trial also predicts a rollback, by running the writer after the target. It does so
+/// in the rehearsal of an update, while the node still serves.
 pub(crate) fn forecasts_rollback(facts: &Facts) -> bool {
     facts.is_rehearsal() && !facts.task.is_rollback && facts.task.target != facts.writer
 }
 
-/// Whether the writer is tried even if the counts agree. An automatic rollback must not depend on
-/// the binary that has just failed.
+/// Whether both binaries must hash their records, to find changed values behind equal counts.
+///
+/// An automatic rollback (`recovery`) skips this, because it must not depend on the writer, which
+/// has just failed.
 pub(crate) fn compares_values(facts: &Facts) -> bool {
     !facts.layout.hashable.is_empty()
         && facts.task.target != facts.writer
         && !facts.task.policy.recovery
 }
 
-/// Returns the trial in which the target runs on the files that the writer has just read and saved.
-pub(crate) fn writer_then_target(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
+/// Asks for the trial that runs the writer, and then the target on the files that the writer saved.
+pub(crate) fn ask_for_pair_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
     let mut trial = Trial::new(&facts.files(), &[facts.writer, facts.task.target]);
     trial.digests.clone_from(&facts.layout.hashable);
+    // With this third step, `ask_for_target_trial` can use the same trial.
     if forecasts_rollback(facts) && compares_values(facts) {
         trial.binaries.push(facts.writer);
     }
-    let outcome = facts.trial(trial)?;
+    let outcome = facts.ask_for_trial(trial)?;
     let [writer, target, rollback] = outcome.readings();
     Ok(TargetTrial {
         writer: writer.ok(),
@@ -48,24 +61,20 @@ pub(crate) fn writer_then_target(facts: &Facts) -> Result<TargetTrial<'_>, Stop>
     })
 }
 
-/// Returns a trial in which the target runs on intact files.
-pub(crate) fn target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
-    // One trial is enough, unless the writer's own start fails or damages the files.
-    if forecasts_rollback(facts) && compares_values(facts) && facts.situation == Situation::Verified
-    {
-        let pair = writer_then_target(facts)?;
-        let earlier = facts.earlier.clone().unwrap_or_default();
-        // A model in memory may end with its process, so its absence is no damage to the files.
-        // `proposal::survivors` finds those that the target does keep.
-        let is_in_memory = |loss: &Loss| facts.layout.in_memory.contains(&loss.model);
-        let is_intact = |writer: &Reading| earlier.damaged_by(writer).iter().all(is_in_memory);
-        if pair.writer.is_some_and(is_intact) {
+/// Asks for a trial in which the target runs on files that no other binary of the trial has damaged.
+pub(crate) fn ask_for_target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
+    // Comparing values needs the pair trial anyway. It serves here too, unless the writer fails to
+    // start or damages the files before the target sees them.
+    let is_verified = facts.situation == Situation::Verified;
+    if forecasts_rollback(facts) && compares_values(facts) && is_verified {
+        let pair = ask_for_pair_trial(facts)?;
+        if pair.writer.is_some_and(|writer| is_intact(facts, writer)) {
             return Ok(pair);
         }
     }
     let mut binaries = vec![facts.task.target];
     binaries.extend(forecasts_rollback(facts).then_some(facts.writer));
-    let outcome = facts.trial(Trial::new(&facts.files(), &binaries))?;
+    let outcome = facts.ask_for_trial(Trial::new(&facts.files(), &binaries))?;
     let [target, rollback] = outcome.readings();
     Ok(TargetTrial {
         writer: None,
@@ -73,4 +82,12 @@ pub(crate) fn target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
         rollback,
         torn: &outcome.torn,
     })
+}
+
+/// Whether a reading shows no damage to the files since the data was last verified. A model that is
+/// held in memory may end with its process, so its absence is no damage.
+fn is_intact(facts: &Facts, reading: &Reading) -> bool {
+    let last_verified = facts.earlier.clone().unwrap_or_default();
+    let damage = last_verified.damaged_by(reading);
+    !damage.iter().any(|loss| facts.is_stored(&loss.model))
 }

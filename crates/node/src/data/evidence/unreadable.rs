@@ -1,22 +1,26 @@
-//! Finds the stored data that the target does not read. It only reports losses, and changes nothing.
+//! Finds the stored data that the *target*, the binary to start, does not read.
 //!
-//! A binary cannot read data only if another binary reads more from the same files, or if it gets
-//! nothing from a file. A lower count than the live database's only prompts that comparison, because
-//! clients delete records and keys expire.
+//! The target has run in a *trial* on a scratch copy of the files, and its `Reading` holds the record
+//! counts of each *model* (kind of data). A lower count than the live database's proves no loss,
+//! because clients delete records and keys expire. It only prompts a comparison with the *writer*,
+//! the binary that wrote the files.
 //!
-//! Every case also reports the files that the target newly gets nothing from, and what an
-//! unverified binary has already lost. The parent module defines hidden, ignored, unread and damage.
+//! Data counts as unreadable if the writer reads more from the same files, or if the target gets no
+//! record at all from a file. `Case` lists what is done if the writer does not start.
+//!
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
 use std::collections::BTreeSet;
 
-use aegis_updates_model::data::{CopyKind, Files, Loss, Reading, Trial, merge};
+use aegis_updates_model::data::{Loss, Reading, merge};
 
 use super::facts::Facts;
 use super::questions::Stop;
-use super::situation::Situation;
-use super::trials::{compares_values, writer_then_target};
-use super::unsaved;
+use super::trials::{ask_for_pair_trial, compares_values};
+use super::{damage, renamed_tables, two_readings, unsaved};
 
+/// The data that the node would lack after a start of the target.
 #[derive(Default)]
 pub(crate) struct Shortfall {
     /// What the files hold, or held before an unverified binary ran, and the target does not read.
@@ -34,33 +38,86 @@ pub(crate) struct Shortfall {
 enum Case<'a> {
     /// The target reads all that the live database counts, and no values are compared.
     CountsAgree,
-    /// What the writer read, and what the target read after it, if it started then.
+    /// The writer's reading, and the target's when it ran next on the same files. The second is `None`
+    /// if the target did not start then.
     WriterReads(&'a Reading, Option<&'a Reading>),
-    /// The writer does not start and there is no live count, so only the target can find damage.
+    /// The writer does not start and there is no live count, so only damaged files can be found.
     NoOtherReader,
     /// The writer does not start, and clients still change the live count. Refusing on that count
-    /// could block the rollback of a broken binary, so the drained node is tried again.
+    /// could block the rollback of a broken binary, so the comparison waits until after the drain.
     AwaitsDrain,
-    /// The writer does not start. A lower count is a loss if a recount confirms it.
+    /// The writer does not start. A count below this live one is a loss if a recount confirms it.
     OnlyLiveCount(&'a Reading),
 }
 
-/// Returns the case, and the torn models of the writer's trial if it needed one.
+/// Returns what the `target` reading lacks. `torn` are the models whose files changed while they were
+/// copied for its trial.
+pub(crate) fn find(
+    facts: &Facts,
+    target: &Reading,
+    torn: &BTreeSet<String>,
+) -> Result<Shortfall, Stop> {
+    let (case, also_torn) = classify(facts, target)?;
+    let torn: BTreeSet<String> = torn | &also_torn;
+    let writer = match case {
+        Case::WriterReads(writer, _) => Some(writer),
+        _ => None,
+    };
+
+    // The writer may be an unverified binary, whose own losses no comparison with it shows. If it is
+    // also the target, its trial is no second opinion.
+    let other_binary = writer.filter(|_| facts.writer != facts.task.target);
+    let writer_now = facts.counted().or(other_binary);
+    let already_lost = damage::left_by_unverified_binary(facts, target, writer_now)?;
+
+    let unread_records = match case {
+        Case::CountsAgree | Case::AwaitsDrain => Vec::new(),
+        Case::WriterReads(writer, Some(next)) => two_readings::lost_by_target(facts, writer, next)?,
+        // The target starts on the files as they are, but not after the writer's restart, so
+        // there are no two readings of the same files. This proves no loss, but rules none out.
+        // After the real start, `procedure::verify` keeps a node with missing data out of rotation.
+        Case::WriterReads(_, None) => Vec::new(),
+        Case::NoOtherReader => damage::find(facts, target)?,
+        Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
+    };
+    // The models that the target does not have at all, and the files from which it gets no record.
+    let skipped = match (facts.counted(), writer) {
+        (Some(live), _) => merge(live.hidden_by(target), live.unread_by(target)),
+        (None, Some(writer)) => writer.unread_by(target),
+        // This is `NoOtherReader`, for which `damage::find` has reported them.
+        (None, None) => Vec::new(),
+    };
+    // Only the writer can distinguish a record that is not in the files from one that the target skips.
+    let unsaved = match writer {
+        Some(writer) => unsaved::find(facts, target, writer, &torn)?,
+        None => Vec::new(),
+    };
+    Ok(Shortfall {
+        unreadable: merge(merge(already_lost, unread_records), skipped),
+        unsaved,
+        torn,
+        is_inconclusive: matches!(case, Case::AwaitsDrain | Case::WriterReads(_, None)),
+    })
+}
+
+/// Chooses the comparison, and asks for the writer's trial if that is needed. Also returns the models
+/// that were torn in that trial.
 fn classify<'a>(
     facts: &'a Facts,
     target: &'a Reading,
 ) -> Result<(Case<'a>, BTreeSet<String>), Stop> {
     if let Some(live) = facts.counted()
         && suspected_losses(facts, live, target).is_empty()
-        && unsaved::renamed_tables(live, target).is_empty()
+        && renamed_tables::suspects(live, target).is_empty()
         && !compares_values(facts)
     {
         return Ok((Case::CountsAgree, BTreeSet::new()));
     }
+    // In a restart of the same binary, the target's trial is also the writer's.
     if facts.writer == facts.task.target {
         return Ok((Case::WriterReads(target, Some(target)), BTreeSet::new()));
     }
-    let trial = writer_then_target(facts)?;
+    let trial = ask_for_pair_trial(facts)?;
     let case = match (trial.writer, facts.counted()) {
         (Some(writer), _) => Case::WriterReads(writer, trial.target.ok()),
         (None, None) => Case::NoOtherReader,
@@ -70,208 +127,40 @@ fn classify<'a>(
     Ok((case, trial.torn.clone()))
 }
 
-/// Returns what `target` lacks. `torn` are the torn models of the trial that it comes from.
-pub(crate) fn find(
-    facts: &Facts,
-    target: &Reading,
-    torn: &BTreeSet<String>,
-) -> Result<Shortfall, Stop> {
-    let (case, also_torn) = classify(facts, target)?;
-    let already_lost = lost_by_unverified_binary(facts, target, case)?;
-    let torn: BTreeSet<String> = torn | &also_torn;
-    let unread_records = match case {
-        Case::CountsAgree | Case::AwaitsDrain => Vec::new(),
-        Case::WriterReads(writer, Some(target_next)) => compare(facts, writer, target_next)?,
-        // The target starts on the files as they are, but not after the writer's restart, so
-        // there are no two readings of the same files. This proves no loss, but rules none out.
-        // `unread_files` still applies, and after the real start `procedure::verify` keeps a node
-        // with missing data out of rotation.
-        Case::WriterReads(_, None) => Vec::new(),
-        Case::NoOtherReader => damage(facts, target)?,
-        Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
-    };
-    let unread_files = match (facts.counted(), case) {
-        (Some(live), _) => merge(live.hidden_by(target), live.unread_by(target)),
-        (None, Case::WriterReads(writer, _)) => writer.unread_by(target),
-        // `damage` has reported them.
-        (None, _) => Vec::new(),
-    };
-    let is_torn = |model: &str| torn.contains(model);
-    let unsaved = match case {
-        Case::WriterReads(writer, _) => unsaved::find(facts, target, writer, is_torn)?,
-        // Only the writer can tell a record that is not in the files from one that the target skips.
-        _ => Vec::new(),
-    };
-    Ok(Shortfall {
-        unreadable: merge(merge(already_lost, unread_records), unread_files),
-        unsaved,
-        torn,
-        is_inconclusive: matches!(case, Case::AwaitsDrain | Case::WriterReads(_, None)),
-    })
-}
-
-fn is_stored(facts: &Facts, loss: &Loss) -> bool {
-    !facts.layout.in_memory.contains(&loss.model)
-}
-
-/// Returns the counts that are lower than the live database's. `lost_with_process` reports the
-/// models that are only in memory.
+/// Returns the target's counts that are lower than the live database's. A model in memory that the
+/// target finds empty is left to `lost_with_process`.
 fn suspected_losses(facts: &Facts, live: &Reading, target: &Reading) -> Vec<Loss> {
     let mut losses = live.losses(target);
-    losses.retain(|loss| is_stored(facts, loss) || target.has_records(&loss.model));
+    losses.retain(|loss| facts.is_stored(&loss.model) || target.has_records(&loss.model));
     losses
 }
 
-/// Returns the lower counts that neither clients nor expiry explain.
+/// Returns the target's lower counts in the stored models that neither clients nor expiry are changing.
 fn confirmed_by_recount(
     facts: &Facts,
     live: &Reading,
     target: &Reading,
 ) -> Result<Vec<Loss>, Stop> {
-    let recount = facts.recount()?;
+    let recount = facts.ask_for_recount()?;
     let mut losses = live.losses(target);
-    losses.retain(|loss| {
-        let is_steady = live.items(&loss.model) == recount.items(&loss.model);
-        is_stored(facts, loss) && is_steady && !live.is_approximate(&loss.model)
+    losses.retain(|Loss { model, .. }| {
+        let is_steady = live.items(model) == recount.items(model);
+        facts.is_stored(model) && is_steady && !live.is_approximate(model)
     });
     Ok(losses)
-}
-
-/// Returns what went missing under an unverified binary, unless the target reads it again.
-///
-/// The target's count shows that, unless the binary that lost the records has regained its count too.
-/// Clients may then have written new records in their place. If that binary cannot be counted, the
-/// target's count is the only evidence.
-///
-/// `Exposed::suspect` is not used. It names what an attempt before the last one lacked, which may have
-/// returned since, so it proves no loss. After the start, `procedure::comparison` lets no client explain
-/// a lower count in those models. `conversion` must reject them, because a converted model is
-/// compared with its export and no longer with the origin.
-fn lost_by_unverified_binary(
-    facts: &Facts,
-    target: &Reading,
-    case: Case<'_>,
-) -> Result<Vec<Loss>, Stop> {
-    let Situation::Exposed { missing, .. } = &facts.situation else {
-        return Ok(Vec::new());
-    };
-    let in_trial = match case {
-        Case::WriterReads(writer, _) if facts.writer != facts.task.target => Some(writer),
-        _ => None,
-    };
-    let unverified = facts.counted().or(in_trial);
-    let still_missing = missing.iter().filter_map(|loss| {
-        let Some(earlier) = &facts.earlier else {
-            return Some(loss.clone());
-        };
-        let has_regained = |now: &Reading| earlier.loss(&loss.model, now).is_none();
-        let may_be_masked = loss.records().is_some() && unverified.is_some_and(has_regained);
-        let masked = may_be_masked.then(|| loss.clone());
-        earlier.loss(&loss.model, target).or(masked)
-    });
-    Ok(merge(still_missing.collect(), damage(facts, target)?))
-}
-
-/// Returns the damage that the target finds in the stored models. This is all that can be known if the
-/// writer cannot be asked, or may itself have lost the data.
-///
-/// Damage from before the update is no loss, so the target is compared with the best baseline there is:
-///
-/// | Baseline, in order | Reported |
-/// |---|---|
-/// | The last verified reading | Newly unread or ignored files, and models that have vanished |
-/// | A trial of the newest copy | Newly unread or ignored files. The copy's age is unbounded, so its counts are not used |
-/// | None | Every unread or ignored file |
-fn damage(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
-    let bad_files = |before: &Reading| merge(before.unread_by(target), before.ignored_by(target));
-    let all_bad_files = bad_files(&Reading::default());
-    let mut damage = match &facts.earlier {
-        Some(earlier) => merge(earlier.damaged_by(target), earlier.ignored_by(target)),
-        // The copy could only excuse a bad file, so its trial is not needed.
-        None if all_bad_files.is_empty() => Vec::new(),
-        None => read_newest_copy(facts)?.map_or(all_bad_files, bad_files),
-    };
-    damage.retain(|loss| is_stored(facts, loss));
-    Ok(damage)
-}
-
-/// Returns what the newest copy from before an update holds, if its own binary starts on it.
-fn read_newest_copy(facts: &Facts) -> Result<Option<&Reading>, Stop> {
-    let kinds = [CopyKind::BeforeUpdate, CopyKind::WholeDirectory];
-    let copies = facts.copies.iter().filter(|it| kinds.contains(&it.kind));
-    let Some(copy) = copies.max_by_key(|it| it.created_unix_ms) else {
-        return Ok(None);
-    };
-    let trial = Trial::new(&Files::Copy(copy.id.clone()), copy.binary.as_slice());
-    Ok(facts.trial(trial)?.reading().ok())
-}
-
-/// Returns the records that the writer read and the target, which ran next, did not.
-///
-/// If expiry could explain a lower count, both binaries read again. For the points of one metric:
-///
-/// | `writer` | `target` | `writer_again` | `target_again` | Result |
-/// |---|---|---|---|---|
-/// | 100 | 90 | 100, same oldest point | 90 | A loss: the difference repeats |
-/// | 100 | 90 | 100, same oldest point | 100 | No loss: it does not repeat |
-/// | 100 | 90 | 80, oldest point gone | 70 | No loss: points are expiring |
-/// | 100 | 90 | Does not start | | A loss: the first difference stands |
-fn compare(facts: &Facts, writer: &Reading, target: &Reading) -> Result<Vec<Loss>, Stop> {
-    let mut losses = Vec::new();
-    for loss in writer.losses(target) {
-        let read_again = |binary| facts.confirming_trial(&[binary], &loss.model);
-        // Records can expire between the two steps. If so, the writer no longer reads them either.
-        // Clients may have written new ones since, so the target gets newer files too.
-        if loss.all_items(|model, item| writer.may_expire(model, item))
-            && let Ok(writer_again) = read_again(facts.writer)?.reading()
-            && let Ok(target_again) = read_again(facts.task.target)?.reading()
-        {
-            let expected = shrunk_without_expiry(writer, target, writer_again);
-            losses.extend(expected.loss(&loss.model, target_again));
-        } else {
-            losses.push(loss);
-        }
-    }
-    let losses = merge(losses, writer.emptied_by(target));
-    let mut changed = writer.changed_values(target);
-    // A writer that cannot read a model's files has no values for the target to change. This happens if
-    // an older binary was installed, and is only assumed to have run.
-    changed.retain(|it| {
-        writer.has_records(&it.model) || target.files_unread_by(&it.model, writer).is_empty()
-    });
-    Ok(merge(losses, changed))
-}
-
-/// Returns the items of `later` that shrank between two earlier readings, unless they have lost their
-/// oldest record since. Expiry then explains the lower count, even if it repeats.
-pub(crate) fn shrunk_without_expiry(first: &Reading, second: &Reading, later: &Reading) -> Reading {
-    let mut part = later.clone();
-    part.retain(|model, item, _| {
-        let oldest = |it: &Reading| it.oldest.get(model)?.get(item).copied();
-        let (before, after) = (first.count(model, item), second.count(model, item));
-        let has_shrunk = before.is_some_and(|before| after.is_none_or(|after| after < before));
-        let is_expiring = match (oldest(first), oldest(later)) {
-            (Some(then), Some(now)) => now > then,
-            // The item has records that expire, and nothing shows that its oldest one has stayed.
-            (None, Some(_)) => true,
-            (_, None) => false,
-        };
-        has_shrunk && !is_expiring
-    });
-    part
 }
 
 #[cfg(test)]
 mod tests {
     use aegis_updates_model::base::digest::Digest;
-    use aegis_updates_model::data::layout::{Layout, Storage};
     use aegis_updates_model::data::reading::reading;
     use aegis_updates_model::data::task::DataTask;
-    use aegis_updates_model::data::trial::TrialOutcome;
+    use aegis_updates_model::data::trial::{Files, Trial, TrialOutcome};
 
     use super::Case::{AwaitsDrain, CountsAgree, NoOtherReader, OnlyLiveCount, WriterReads};
     use super::*;
-    use crate::data::evidence::facts::{Answers, Live, Stage};
+    use crate::data::evidence::facts::tests::stopped_node;
+    use crate::data::evidence::{Answers, Live, Situation};
 
     /// Returns the rehearsal of a rollback. The writer's trial has read `steps`, and then failed.
     fn rehearsal(live: Option<&Reading>, steps: &[&Reading]) -> Facts {
@@ -282,29 +171,13 @@ mod tests {
         };
         Facts {
             task: DataTask::recovery(target),
-            layout: Layout {
-                storage: Storage::Directory,
-                restorable: BTreeSet::new(),
-                in_other_files: BTreeSet::new(),
-                in_memory: BTreeSet::new(),
-                hashable: BTreeSet::new(),
-                convertible: BTreeSet::new(),
-                saves_regularly: false,
-            },
-            situation: Situation::Verified,
-            stage: Stage::Rehearsal,
-            writer,
             live: live.cloned().map_or(Live::Stopped, Live::Counted),
-            earlier: None,
-            left_by_export: None,
-            moves_clients: false,
-            copies: Vec::new(),
-            file_history: Default::default(),
             answers: Answers {
                 trials: [(Trial::new(&Files::Live, &[writer, target]), Ok(outcome))].into(),
                 recount: live.cloned().map(Ok),
                 ..Answers::default()
             },
+            ..stopped_node(writer)
         }
     }
 

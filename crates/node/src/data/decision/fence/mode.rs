@@ -1,9 +1,18 @@
-//! Chooses the mode of the listener, the process that owns the firewall rules.
+//! The state machine of the *listener*, a helper process that owns the firewall rules around a
+//! database's port while a plan restarts it.
+//!
+//! The rules do two things. They divert the database's *peers* (the nodes that replicate to it) to the
+//! listener, which stores their writes and *replays* them once the database is back. And they shut
+//! clients out, so that the data can be compared before and after the restart.
+//!
+//! The listener's main loop calls `next_mode` with the daemon's `Order` and the current `Facts`. A plain
+//! restart passes through `Standby`, `Closing`, `Fenced`, `Standby` and `Off`.
 
 use aegis_updates_model::data::CLIENT_WAIT;
 use serde::{Deserialize, Serialize};
 
-/// How long a dismissed listener keeps stored writes for a database that crashed outside a restart.
+/// How long a listener with the order `Leave` keeps trying to replay, for example to a database that has
+/// crashed. It then sets the stored writes aside for an operator, and exits.
 const ABANDON_AFTER_MS: u64 = 600_000;
 
 /// Who reaches the database.
@@ -17,9 +26,9 @@ pub enum Mode {
     Standby,
     /// Peers always reach the listener, which stores their writes.
     Diverting,
-    /// Clients cannot open a connection either.
+    /// Like `Diverting`, and clients cannot open a connection. Their running requests may finish.
     Closing,
-    /// No packet of a client reaches the database.
+    /// Like `Diverting`, and no packet of a client reaches the database.
     Fenced,
 }
 
@@ -36,24 +45,29 @@ pub enum Order {
     Restart(Terms),
     /// Replay, and then stand by for a crash.
     Stay,
-    /// Replay, and then exit. An expired lease means the same.
+    /// Replay, and then exit. This also applies if the daemon stops renewing its order.
     Leave,
 }
 
 /// Who is kept from the database during a restart.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Terms {
+    /// Clients and peers.
     #[default]
     Everyone,
-    /// Everyone but the processes in this control group, which run the unit's `ExecStop=`.
+    /// Everyone but the processes in this control group, which run the systemd unit's `ExecStop=`.
     Except(String),
+    /// Only peers. Clients reach the database.
     Peers,
+    /// The host tries a start without any rules, in case they are why the database fails to start.
     Nobody,
 }
 
+/// What the listener observes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts {
-    /// The daemon can reach the database while clients are shut out.
+    /// The daemon can reach the database while clients are shut out. Otherwise it could never verify the
+    /// data, and the fence would not end.
     pub can_fence: bool,
     /// The requests from before this restart have finished or were cut.
     pub have_requests_ended: bool,
@@ -67,26 +81,43 @@ pub struct Facts {
     pub dismissed_ms: u64,
 }
 
-/// Returns the mode that follows `mode`. The first row that applies decides.
+/// Returns the mode that follows `mode`.
 pub const fn next_mode(mode: Mode, order: &Order, facts: Facts) -> Mode {
     match (mode, order) {
         (Mode::Off, _) => Mode::Off,
-        (_, Order::Restart(Terms::Nobody)) => Mode::Aside,
-        (_, Order::Restart(Terms::Peers)) => Mode::Diverting,
-        (_, Order::Restart(_)) if !facts.can_fence => Mode::Diverting,
-        (Mode::Closing, Order::Restart(_)) if facts.have_requests_ended => Mode::Fenced,
-        (Mode::Fenced, Order::Restart(_)) => Mode::Fenced,
-        (_, Order::Restart(_)) => Mode::Closing,
+        (_, Order::Restart(terms)) => during_restart(mode, terms, facts),
+        // A peer's write has arrived while the database's port was closed. Later writes must queue
+        // behind it, to keep their order.
         (Mode::Standby, _) if facts.has_writes => Mode::Diverting,
         (Mode::Standby, Order::Stay) => Mode::Standby,
         (Mode::Standby, Order::Leave) => Mode::Off,
-        _ if facts.is_database_up && !facts.has_writes => Mode::Standby,
-        (Mode::Diverting, _) if facts.dismissed_ms >= ABANDON_AFTER_MS => Mode::Off,
-        (Mode::Closing | Mode::Fenced, _)
-            if facts.can_fence && facts.stalled_ms < CLIENT_WAIT.0 =>
-        {
-            mode
-        }
+        (_, Order::Stay | Order::Leave) => during_replay(mode, facts),
+    }
+}
+
+const fn during_restart(mode: Mode, terms: &Terms, facts: Facts) -> Mode {
+    match terms {
+        Terms::Nobody => Mode::Aside,
+        Terms::Peers => Mode::Diverting,
+        Terms::Everyone | Terms::Except(_) => match mode {
+            _ if !facts.can_fence => Mode::Diverting,
+            Mode::Closing if facts.have_requests_ended => Mode::Fenced,
+            Mode::Fenced => Mode::Fenced,
+            _ => Mode::Closing,
+        },
+    }
+}
+
+/// Returns the next mode while the listener has yet to hand the peers back to the database.
+const fn during_replay(mode: Mode, facts: Facts) -> Mode {
+    let is_replayed = facts.is_database_up && !facts.has_writes;
+    // Clients stay out until the database has the stored writes, unless the replay has been stuck for as
+    // long as a client waits.
+    let keeps_clients_out = facts.can_fence && facts.stalled_ms < CLIENT_WAIT.0;
+    match mode {
+        _ if is_replayed => Mode::Standby,
+        Mode::Diverting if facts.dismissed_ms >= ABANDON_AFTER_MS => Mode::Off,
+        Mode::Closing | Mode::Fenced if keeps_clients_out => mode,
         _ => Mode::Diverting,
     }
 }

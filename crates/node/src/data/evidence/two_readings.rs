@@ -1,0 +1,85 @@
+//! Compares what two binaries read from the same files, and rules out expiry as the cause of a
+//! difference.
+//!
+//! The *writer* wrote the files, and the *target* is the binary to start. Both ran in one *trial*: in
+//! turn, on a scratch copy of the data. A `Reading` holds one binary's record counts, by *model* (a
+//! kind of data) and *item* (such as a table or a metric).
+//!
+//! Records can expire between the two runs. If that could explain a lower count, both binaries read
+//! again. For the points of one metric:
+//!
+//! | `writer` | `target` | `writer_again` | `target_again` | Result |
+//! |---|---|---|---|---|
+//! | 100 | 40 | 100, same oldest point | 40 | A loss: the difference repeats |
+//! | 100 | 40 | 100, same oldest point | 100 | No loss: it does not repeat |
+//! | 100 | 40 | 30, oldest point gone | 10 | No loss: points are expiring |
+//! | 100 | 40 | Does not start | | A loss: the first difference stands |
+//!
+//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
+//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+
+use aegis_updates_model::data::{Loss, Reading, merge};
+
+use super::facts::Facts;
+use super::questions::Stop;
+
+/// Returns what the target lost of the writer's data: fewer records, emptied files or changed values.
+pub(super) fn lost_by_target(
+    facts: &Facts,
+    writer: &Reading,
+    target: &Reading,
+) -> Result<Vec<Loss>, Stop> {
+    let mut fewer_records = Vec::new();
+    for loss in writer.losses(target) {
+        let ask_to_read_again = |binary| facts.ask_for_confirming_trial(&[binary], &loss.model);
+        // If the records have expired, the writer no longer reads them either. Clients may have
+        // written new ones since, so the target also reads the newer files.
+        if loss.all_items(|model, item| writer.may_expire(model, item))
+            && let Ok(writer_again) = ask_to_read_again(facts.writer)?.reading()
+            && let Ok(target_again) = ask_to_read_again(facts.task.target)?.reading()
+        {
+            let expected = shrunk_without_expiry(writer, target, writer_again);
+            fewer_records.extend(expected.loss(&loss.model, target_again));
+        } else {
+            fewer_records.push(loss);
+        }
+    }
+    let emptied_files = writer.emptied_by(target);
+    let mut changed_values = writer.changed_values(target);
+    // A writer that cannot read a model's files has no values for the target to change. This happens if
+    // an older binary was installed by hand, and is only assumed to have written the files.
+    changed_values.retain(|loss| {
+        writer.has_records(&loss.model) || target.files_unread_by(&loss.model, writer).is_empty()
+    });
+    Ok(merge(merge(fewer_records, emptied_files), changed_values))
+}
+
+/// Returns the counts that the second binary must reach when it reads again.
+///
+/// `first` and `second` are the two binaries' readings, and `first_again` is the first binary's
+/// repeat. The result has the items of that repeat which were smaller in `second` than in `first`.
+/// It omits an item whose oldest record has gone since, because expiry explains that lower count
+/// even if it repeats.
+pub(super) fn shrunk_without_expiry(
+    first: &Reading,
+    second: &Reading,
+    first_again: &Reading,
+) -> Reading {
+    let mut expected = first_again.clone();
+    expected.retain(|model, item, _| {
+        let has_shrunk = match (first.count(model, item), second.count(model, item)) {
+            (Some(before), Some(after)) => after < before,
+            (Some(_), None) => true,
+            (None, _) => false,
+        };
+        let oldest_timestamp = |it: &Reading| it.oldest.get(model)?.get(item).copied();
+        let is_expiring = match (oldest_timestamp(first), oldest_timestamp(first_again)) {
+            (Some(then), Some(now)) => now > then,
+            // The item has records that expire, and nothing shows that its oldest one has stayed.
+            (None, Some(_)) => true,
+            (_, None) => false,
+        };
+        has_shrunk && !is_expiring
+    });
+    expected
+}
