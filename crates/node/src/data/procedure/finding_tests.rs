@@ -1,4 +1,9 @@
-//! Tests the kinds and outlooks by which a client summarizes the host's notes.
+//! Tests how the host's notes for an operator are classified, so that the CLI can summarize a plan without
+//! parsing their text.
+//!
+//! A note about a restart becomes a `NodeFinding`, whose `FindingKind` determines how prominently it is shown.
+//! A note about a drain for a reboot is a `RebootNote`, whose `Outlook` states whether that
+//! reboot keeps the data.
 
 use aegis_updates_model::data::carry::Export;
 use aegis_updates_model::data::reasons::Finding;
@@ -51,6 +56,7 @@ fn each_finding_has_its_kind() {
 #[test]
 fn worst_reboot_note_decides_the_outlook() {
     let exported = || RebootNote::Exported(Export::default());
+    // A possible loss sorts after `RebootKeepsData`, so the maximum is the worst outlook.
     for (notes, expected) in [
         (vec![], None),
         (vec![exported()], Some(Outlook::RebootKeepsData)),
@@ -65,6 +71,7 @@ fn worst_reboot_note_decides_the_outlook() {
 
 #[test]
 fn neighbor_without_a_known_data_directory_may_lose_data() {
+    // A neighbor is another node on the same host. `None` means that its storage is unknown.
     let note = |is_in_memory| RebootNote::of_neighbor("n2".to_owned(), is_in_memory);
     assert_eq!(note(Some(false)), None);
     for is_in_memory in [Some(true), None] {

@@ -1,10 +1,22 @@
-//! Judges the files that no model explains on the live node. A trial cannot see what the running
-//! database saves only at its stop.
+//! Checks the real data directory for losses that record counts cannot show.
+//!
+//! The host counts the *models* (kinds of data) that it knows. The *other files* belong to none of them,
+//! such as a write-ahead log that a later release has introduced. They were first judged in a *trial*, a run
+//! of the binaries on a scratch copy. But a trial cannot see what the running database saves only at its
+//! stop, so they are judged again:
+//!
+//! | When | Check | Finds |
+//! |---|---|---|
+//! | After the stop | `has_unseen_records` | Data that the stop has saved, and that the old binary may not support |
+//! | After the stop | `check_after_stop` | The other files that a rollback or a restore would lose |
+//! | After the start | `check_after_start` | The other files that an update has emptied |
+//!
+//! The *origin* is the state before the restart: the last verified binary, its counts, and its copy.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
-    Amount, Baseline, CopyKind, DataError, DataTask, Files, Loss, Objection, Start, Storage, Trial,
-    is_unbroken, newest,
+    Amount, Baseline, CopyKind, DataError, DataTask, Files, Loss, Objection, OtherFiles, Start,
+    Storage, Trial, is_unbroken, newest,
 };
 use aegis_updates_model::plans::data_policy::OTHER_FILES;
 
@@ -17,15 +29,21 @@ use crate::data::evidence::{collapsed, filled_entries};
 use crate::data::records::Restart;
 
 impl<H: DataHost> Step<'_, H> {
-    /// Whether a rollback must be decided again, because the process could not be counted and its stop may
-    /// have saved records of a model that the target lacks.
+    /// Whether the pending rollback to `binary` must be decided again.
+    ///
+    /// The models `in_other_files` came with later database versions, so the old binary may lack them. If
+    /// the process could not be counted, the decision did not see their unsaved records. It is out of date
+    /// if their files now differ from the old binary's copy.
     pub(super) async fn has_unseen_records(&mut self, binary: Digest) -> Result<bool, DataError> {
+        // `Planned` means that no binary has started since the origin stopped.
         let Some(restart @ Restart::Planned(_)) = self.records.restart() else {
             return Ok(false);
         };
-        let (task, models) = (restart.task(), self.host.layout().in_other_files);
-        let is_unseen = restart.pending_for(binary).is_some() && restart.origin().reading.is_none();
-        if !task.is_rollback || !is_unseen || models.is_empty() {
+        let task = restart.task();
+        let models = self.host.layout().in_other_files;
+        let was_decided_without_count =
+            restart.pending_for(binary).is_some() && restart.origin().reading.is_none();
+        if !task.is_rollback || !was_decided_without_count || models.is_empty() {
             return Ok(false);
         }
         let copies = self.host.copies().await?;
@@ -35,7 +53,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Checks a rollback or a restore against the files that the stopped database has left.
+    /// Checks a rollback or a `--restore-copy` against the files that the stopped database has left.
+    /// Returns `start` with any further restores, or refuses it.
     pub(super) async fn check_after_stop(
         &mut self,
         task: &DataTask,
@@ -53,35 +72,37 @@ impl<H: DataHost> Step<'_, H> {
 }
 
 impl<H: DataHost> Check<'_, H> {
-    /// Returns the files that an update has emptied, and records the baseline.
+    /// Returns the loss of the other files that an update has emptied or deleted (`collapsed`).
+    ///
+    /// If no client has had access, it also records the files as a baseline. A rollback uses that to
+    /// distinguish what the new release wrote from what clients wrote.
     pub(super) async fn check_after_start(&mut self) -> Result<Option<Loss>, DataError> {
-        let (restart, binary) = (self.restart, self.binary);
-        let binaries = [restart.origin().binary, binary];
-        let is_update = restart.is_update(binary) && !restart.restores_backup();
-        let Some((copy, fence)) = restart.origin().copy.as_ref().filter(|_| is_update) else {
+        let restart = self.restart;
+        if !restart.is_update(self.binary) || restart.restores_backup() {
+            return Ok(None);
+        }
+        let Some((copy, fence_at_copy)) = &restart.origin().copy else {
             return Ok(None);
         };
+        let binaries = [restart.origin().binary, self.binary];
         let copy = Files::Copy(copy.clone());
         let before = self.host.other_files(&copy).await?;
         let mut now = self.host.other_files(&Files::Live).await?;
-        let is_rehearsed =
-            filled_entries(&before).is_subset(&self.records.file_history().cleared(binaries));
         let mut lost = collapsed(&before, &now);
-        if !lost.is_empty() || !is_rehearsed && !restart.policy_for(binary).skip_rehearsal {
+
+        // A release may empty a file only when it stops, which only a trial shows. One is still due if the
+        // real stop has filled a file or directory that the earlier trials did not cover.
+        let covered = self.records.file_history().cleared(binaries);
+        let is_trial_due = !filled_entries(&before).is_subset(&covered)
+            && !restart.policy_for(self.binary).skip_rehearsal;
+        if !lost.is_empty() || is_trial_due {
             let trial = Trial::with_stops(&copy, &binaries);
             let stops = self.control_trial(&trial).await?.stops;
             // The first listing may have met a file that was being rewritten.
             now = self.host.other_files(&Files::Live).await?;
-            let control = stops.first().unwrap_or(&before);
-            let confirmed = collapsed(control, &now);
-            lost.retain(|path| confirmed.contains(path));
-            if let [_, new] = &stops[..] {
-                lost.extend(collapsed(control, new));
-            }
-            lost.sort();
-            lost.dedup();
+            lost = confirmed_losses(lost, &before, &now, &stops);
         }
-        if is_unbroken(fence.as_ref(), self.host.fence().as_ref()) {
+        if is_unbroken(fence_at_copy.as_ref(), self.host.fence().as_ref()) {
             self.records.record_baseline(Baseline {
                 binaries,
                 is_rehearsed: false,
@@ -93,4 +114,26 @@ impl<H: DataHost> Check<'_, H> {
         }
         Ok(None)
     }
+}
+
+/// Returns the files that the new binary is to blame for.
+///
+/// `stops` lists the files after the old and then the new binary ran on a scratch copy of `before`, as far
+/// as that trial got. A suspect file that the old binary empties too is no loss. A file that the new one
+/// empties in the trial is a loss, even if it is still intact `now`.
+fn confirmed_losses(
+    mut suspects: Vec<String>,
+    before: &OtherFiles,
+    now: &OtherFiles,
+    stops: &[OtherFiles],
+) -> Vec<String> {
+    let kept_by_old = stops.first().unwrap_or(before);
+    let still_lost = collapsed(kept_by_old, now);
+    suspects.retain(|path| still_lost.contains(path));
+    if let [_, after_new] = stops {
+        suspects.extend(collapsed(kept_by_old, after_new));
+    }
+    suspects.sort();
+    suspects.dedup();
+    suspects
 }

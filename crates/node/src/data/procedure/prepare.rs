@@ -1,28 +1,42 @@
-//! The steps before the stop: the rehearsal while the node serves, and the decision after its drain.
+//! The two data checks that precede the stop of a database. Both gather facts, and ask `decide` whether
+//! the restart would lose data.
 //!
-//! Neither step stops the database or begins a restore, so a refusal leaves the data as it is. They
-//! change live files only to complete a restore that a crash interrupted.
+//! - `rehearse` runs while the node still serves, so that a refusal drains nothing.
+//! - `protect` runs after the drain. It shuts clients out, decides again, and records the decision for
+//!   `before_start`, which carries it out.
+//!
+//! Neither stops the database or begins a restore, so a refusal leaves the data as it is. They change
+//! live files only to complete a restore that a crash interrupted.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Target, writer | The binary to start, and the one that wrote the current files |
+//! | Trial | A run of binaries on a scratch copy of the data |
+//! | Fence | An unbroken period in which clients are shut out. It proves that none has written |
+//! | Write store | Where the host keeps the writes that peers replicate while the database is down |
+//! | Uncountable | The database has no API that counts its records. See `uncountable` |
 
-use std::collections::BTreeSet;
+mod uncountable;
 
 use aegis_updates_model::data::{
-    Baseline, CopyId, DataError, DataTask, Fence, Files, Finding, Objection, Start, Trial,
+    Baseline, DataError, DataTask, Fence, Files, Finding, Objection, Start, Trial,
 };
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 
 use super::host::{DataHost, Process, Sampling};
 use super::preconditions::remarks;
-use super::questions::{answer, run_trial};
+use super::questions::answer;
 use super::step::Step;
-use crate::data::decision::{RestoreChoice, choose_restore, decide, finished_trial};
+use crate::data::decision::{decide, finished_trial};
 use crate::data::evidence::{Facts, Live, Stage};
 use crate::data::records::{Origin, Pending, Records, Restart};
 
 /// The result of a step that allows the restart.
 #[derive(Debug, Default)]
 pub struct Prepared {
-    /// `verify` must follow.
+    /// The `verify` step must follow the restart.
     pub is_checked: bool,
+    /// Notes for the operator.
     pub findings: Vec<Finding>,
 }
 
@@ -53,10 +67,12 @@ impl<H: DataHost> Step<'_, H> {
         let mut facts = self.observe(task, process, Sampling::Once).await?;
         facts.stage = Stage::Rehearsal;
         facts.moves_clients = self.host.moves_clients().await;
+        // In a rehearsal, this only finds out what could be exported for the next process.
         let (carried, facts) = self.export_memory(facts).await?;
         let mut findings = remarks(&facts);
         findings.extend(carried);
-        if !matches!(facts.live.failure(), Some(DataError::NoResponse { .. })) {
+        let responds = !matches!(facts.live.failure(), Some(DataError::NoResponse { .. }));
+        if responds {
             findings.extend(self.host.unprotected().await);
         }
         if !task.policy.rehearse_only {
@@ -68,45 +84,44 @@ impl<H: DataHost> Step<'_, H> {
             Err(why) => self.without_write_store(&facts, why).err(),
         };
         let may_go_unchecked = self.records.may_go_unchecked();
-        let (files, verified) = (facts.files(), self.records.writer().unwrap_or(facts.writer));
-        match (answer(self.host, facts, decide).await, write_refusal) {
+        let verified_binary = self.records.writer().unwrap_or(facts.writer);
+        let verified_alone = Trial::new(&facts.files(), &[verified_binary]);
+        let (mut start, facts) = match (answer(self.host, facts, decide).await, write_refusal) {
             (Err(Objection::NotRehearsed(DataError::NotCountable)), _) if may_go_unchecked => {
-                // Any binary without routes fails a whole trial, so the verified one is tried alone.
-                match run_trial(self.host, task, &Trial::new(&files, &[verified])).await {
-                    Err(DataError::NotCountable) => self.records.record_countable(false),
-                    Err(why) => return Err(Objection::NotRehearsed(why)),
-                    Ok(_) => return Err(Objection::NotRehearsed(DataError::NotCountable)),
-                }
-                self.rehearse_uncountable(task).await
+                self.confirm_uncountable(task, &verified_alone).await?;
+                return self.rehearse_uncountable(task).await;
             }
-            (Err(objection), Some(_)) => Err(with_consent_to_miss_writes(objection)),
-            (Err(objection), None) | (Ok(_), Some(objection)) => Err(objection),
-            (Ok((mut start, facts)), None) => {
-                findings.append(&mut start.findings);
-                self.record_trials(&facts, &start);
-                self.records
-                    .record_passed_rehearsal(task, facts.writer, start);
-                Ok(Prepared {
-                    is_checked: true,
-                    findings,
-                })
-            }
-        }
+            (Err(objection), Some(_)) => return Err(with_consent_to_miss_writes(objection)),
+            (Err(objection), None) | (Ok(_), Some(objection)) => return Err(objection),
+            (Ok(decided), None) => decided,
+        };
+        findings.append(&mut start.findings);
+        self.record_trials(&facts, &start);
+        self.records
+            .record_passed_rehearsal(task, facts.writer, start);
+        Ok(Prepared {
+            is_checked: true,
+            findings,
+        })
     }
 
     /// Records what the trials showed, so that later steps need not repeat them.
+    ///
+    /// For an update, that includes a baseline: the files that the new release writes without any client.
+    /// A rollback uses it to distinguish those from the clients' writes.
     fn record_trials(&mut self, facts: &Facts, start: &Start) {
-        let binaries @ [writer, target] = [facts.writer, facts.task.target];
-        self.records.record_trials(writer, target, start);
-        if !facts.task.is_rollback
-            && writer != target
-            && let Some([_, by_target, ..]) =
-                finished_trial(facts, &binaries).map(|it| &it.stops[..])
+        self.records
+            .record_trials(facts.writer, facts.task.target, start);
+        let binaries = [facts.writer, facts.task.target];
+        let is_update = !facts.task.is_rollback && facts.writer != facts.task.target;
+        if is_update
+            && let Some(trial) = finished_trial(facts, &binaries)
+            && let [_, after_target, ..] = &trial.stops[..]
         {
             self.records.record_baseline(Baseline {
                 binaries,
                 is_rehearsed: true,
-                files: by_target.clone(),
+                files: after_target.clone(),
             });
         }
     }
@@ -117,14 +132,16 @@ impl<H: DataHost> Step<'_, H> {
         if self.records.is_uncountable() {
             return self.protect_uncountable(task).await;
         }
+        // This fails only if there is no write store, which `without_write_store` judges below.
         let shut_out = self.host.shut_out_clients().await;
         self.try_fence(task).await?;
-        // Read before the count, so that a fence that is raised later does not vouch for it.
+        // Read before the count. A fence that is raised later would not prove that the count is current.
         let fence = self.host.fence();
         let facts = self.observe(task, process, Sampling::Settled).await?;
         let mut findings = match (shut_out, facts.files()) {
             (Err(why), Files::Live) => self.without_write_store(&facts, why)?,
-            // A copy is trusted only while an earlier attempt's fence stands, with its write store.
+            // The decision is about a copy only if an earlier attempt's fence is still up. That attempt's
+            // write store is then still in place.
             (Err(_), Files::Copy(_)) | (Ok(()), _) => Vec::new(),
         };
         let (not_exported, facts) = self.export_memory(facts).await?;
@@ -140,7 +157,8 @@ impl<H: DataHost> Step<'_, H> {
         })
     }
 
-    /// An automatic rollback is never refused for this. Its listener then shuts no client out.
+    /// Fails if the daemon could not reach the database behind a fence, and so could never verify it. An
+    /// automatic rollback (`recovery`) is never refused for this, and then runs without a fence.
     async fn try_fence(&mut self, task: &DataTask) -> Result<(), DataError> {
         match task.policy.recovery {
             true => Ok(()),
@@ -151,67 +169,29 @@ impl<H: DataHost> Step<'_, H> {
     /// Records `start` as the work to do once the database has stopped.
     fn record_decision(&mut self, facts: &Facts, start: Start, fence: Option<Fence>) {
         self.record_trials(facts, &start);
+        // The state with which the restarted database is compared, and to which a rollback returns.
         let origin = Origin {
             binary: facts.writer,
             refused_login: facts.live.failure().is_some_and(DataError::is_login),
             reading: facts.counted().map(|live| (live.clone(), fence.clone())),
             copy: None,
         };
-        let (records, task, save) = (&mut self.records, &facts.task, None);
+        let task = &facts.task;
+        let is_running = facts.live != Live::Stopped;
         let accepted = task.policy.accepted(&facts.layout.in_other_files);
-        records.begin_attempt(task, origin, facts.live != Live::Stopped, accepted);
-        records.record_decision(task, Pending { start, fence, save });
-    }
-
-    async fn rehearse_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
-        self.uncountable_restore(task).await?;
-        Ok(Prepared::default())
-    }
-
-    async fn protect_uncountable(&mut self, task: &DataTask) -> Result<Prepared, Objection> {
-        let copy = self.uncountable_restore(task).await?;
-        // Without counts, an earlier attempt has left nothing to compare with.
-        // Half-restored files stay recorded until their repair begins, because this attempt may be withdrawn.
-        // `begin` has run `require_repair`, so they lack a `copy` only if no repair is possible.
-        if copy.is_none() || !self.records.is_half_restored() {
-            self.records.drop_restart();
-        }
-        if let Some(copy) = &copy {
-            let running = match self.host.observe_process().await? {
-                Process::Running(binary) => Some(binary),
-                Process::Stopped { .. } => None,
-            };
-            self.records.plan_whole_restore(task, copy, running);
-        }
-        Ok(Prepared {
-            is_checked: copy.is_some(),
-            findings: Vec::new(),
-        })
-    }
-
-    /// Returns the copy that the task restores. A database without counts has no known models, so
-    /// only a `--back-up-data` copy qualifies. `host_machine::data_loss::rollback_loses_writes` keeps
-    /// an automatic rollback from discarding writes with it.
-    async fn uncountable_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Objection> {
-        self.records.supersede_refusal(task);
-        let copies = match task.is_rollback && task.policy.restore_copy.is_none() {
-            true => self.host.copies().await?,
-            false => Vec::new(),
+        self.records
+            .begin_attempt(task, origin, is_running, accepted);
+        let pending = Pending {
+            start,
+            fence,
+            save: None,
         };
-        match choose_restore(task, &copies) {
-            RestoreChoice::Nothing | RestoreChoice::UnreadableModels => Ok(None),
-            RestoreChoice::NamedModels(_) => Err(Objection::NothingToRestore {
-                restorable: BTreeSet::new(),
-            }),
-            RestoreChoice::WholeCopy(copy) => {
-                self.check_uncounted_restore(task).await?;
-                Ok(Some(copy))
-            }
-        }
+        self.records.record_decision(task, pending);
     }
 
-    /// Completes an interrupted restore, and finds out whether the database can count its data.
-    /// During a restart the process is not asked, because it may be an unverified binary.
+    /// Runs first in both steps. Finds the process, completes an interrupted restore, and finds out whether
+    /// the database can count its data. During a restart the process is not asked that, because a broken
+    /// release could otherwise turn the checks off.
     async fn begin(&mut self, task: &DataTask) -> Result<Process, Objection> {
         let began_ms = self.host.unix_ms();
         let process = self.host.observe_process().await?;
@@ -226,14 +206,17 @@ impl<H: DataHost> Step<'_, H> {
         Ok(process)
     }
 
-    /// Stores the records, with the reason why a rollback was refused, and deletes unused conversions.
+    /// Runs last in both steps. Stores the records if they differ from `stored`, with the reason why a
+    /// rollback was refused, and deletes unused conversions. Passes `result` on.
     async fn conclude(
         &mut self,
         stored: &Records,
         task: &DataTask,
         result: Result<Prepared, Objection>,
     ) -> Result<Prepared, Objection> {
-        if let Some(objection) = result.as_ref().err().filter(|_| task.is_rollback) {
+        if task.is_rollback
+            && let Err(objection) = &result
+        {
             self.records.record_refusal(task, objection);
         }
         if self.records != *stored
@@ -242,8 +225,9 @@ impl<H: DataHost> Step<'_, H> {
             // A refusal takes precedence over the failure to store it.
             return result.and(Err(why.into()));
         }
-        // A restart after an unverified conversion also converts. A conversion is
-        // derived from files that still exist, and stays if the stored restart needs it.
+        // The decision may have exported data for an older binary: in a rollback, a downgrade, or a
+        // restart that repeats an earlier conversion. Such an export can be made again, so it is deleted
+        // unless the recorded restart needs it.
         let has_converted = self.records.restart().is_some_and(Restart::has_converted);
         if (task.may_convert() || has_converted) && !self.records.is_uncountable() {
             self.delete_conversions().await;
@@ -252,7 +236,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Extends the consent that a refusal asks for, so that one flag allows the next attempt.
+/// Adds `replicated-writes` to the consent that a refusal asks for, so that the operator's next attempt
+/// is not refused again for the missing write store.
 pub(super) fn with_consent_to_miss_writes(mut objection: Objection) -> Objection {
     if let Objection::WouldLose { consent, .. } = &mut objection {
         consent.models.insert(REPLICATED_WRITES.to_owned());

@@ -1,4 +1,8 @@
-//! Gathers the facts that the decision asks for.
+//! Runs the decision about a node's data, and gathers from the host each fact that it asks for.
+//!
+//! The decision is a pure function. If it needs an expensive fact, it returns `Stop::Ask` with a
+//! `Question`. `answer` then gathers that fact, adds it to `Facts::answers`, and runs the decision again.
+//! The most expensive fact is a *trial*: a run of database binaries on a scratch copy of the data.
 
 use aegis_updates_model::data::{
     Conversion, Converted, CopyId, DataError, DataTask, Objection, Start, Trial, TrialOutcome,
@@ -7,11 +11,13 @@ use aegis_updates_model::data::{
 use super::host::{DataHost, Sampling};
 use crate::data::evidence::{Answers, Facts, Question, Stop};
 
-/// How often a trial is run if its files were torn or it was interrupted.
+/// How often a trial is run in all, if it keeps being inconclusive.
 const TRIAL_ATTEMPTS: usize = 3;
 
 /// Answers the decision's questions until it allows or refuses the start. Also returns the facts
 /// with those answers.
+///
+/// A failed trial, count or export is stored as the answer, because the decision chooses what it means.
 pub(super) async fn answer(
     host: &mut impl DataHost,
     mut facts: Facts,
@@ -38,6 +44,7 @@ pub(super) async fn answer(
                 facts.answers.conversions.insert(model, converted);
             }
             Err(Stop::Ask(Question::AfterSave)) => {
+                // The save changes the files, so every other answer is out of date.
                 let mut after_save = std::mem::take(&mut facts.answers.after_save);
                 after_save.push(host.count(Sampling::AfterSave).await);
                 facts.answers = Answers {
@@ -52,7 +59,8 @@ pub(super) async fn answer(
     }
 }
 
-/// Runs a trial, and repeats it if it was inconclusive.
+/// Runs a trial, and repeats it if it was interrupted or `torn`: the running database changed some files
+/// while they were copied. The last attempt is returned as it is.
 pub(super) async fn run_trial(
     host: &mut impl DataHost,
     task: &DataTask,
@@ -68,7 +76,10 @@ pub(super) async fn run_trial(
     host.trial(task, trial).await
 }
 
-/// Exports a model from the live database if that responds, and otherwise from a copy of its files.
+/// Exports a model (a kind of data) in a form that every version reads, into a copy with an unused ID.
+///
+/// The live database is exported if it could be counted. Otherwise the binary that wrote the files is
+/// started on a scratch copy of them.
 async fn convert(
     host: &mut impl DataHost,
     facts: &Facts,
@@ -79,8 +90,10 @@ async fn convert(
     while copies.iter().any(|it| it.id == CopyId::converted(number)) {
         number += 1;
     }
-    let (model, copy) = (model.to_owned(), CopyId::converted(number));
-    let conversion = Conversion { model, copy };
+    let conversion = Conversion {
+        model: model.to_owned(),
+        copy: CopyId::converted(number),
+    };
     let trial = Trial::new(&facts.files(), &[facts.writer]);
     let source = facts.counted().is_none().then_some(&trial);
     let reading = host.convert(&facts.task, &conversion, source).await?;

@@ -1,10 +1,15 @@
-//! Carries out a decision. It chooses nothing, and its order makes a crash harmless:
+//! Carries out the restores that were decided for a start, while the database is stopped.
 //!
-//! 1. Check that every source exists. Nothing has changed yet.
+//! A *restore* replaces the files of some *models* (kinds of data), or all files, with those of a saved
+//! copy of the data directory. The order of the steps makes a crash of the daemon harmless:
+//!
+//! 1. Check that every source copy exists. Nothing has changed yet.
 //! 2. Copy the live files. A repeat uses the same copy.
-//! 3. Record the start. No binary runs until its restores have completed.
-//! 4. Replace the files. After a crash, `finish_restores` repeats this.
-//! 5. Delete a restored `--back-up-data` copy. It repeats this too.
+//! 3. Record the restores. No binary may start until they have completed.
+//! 4. Replace the files.
+//! 5. If the source was made by `roll --back-up-data`, delete it.
+//!
+//! After a crash, the next data check calls `finish_restores`, which repeats steps 4 and 5.
 
 use aegis_updates_model::data::{
     CopyId, CopyInfo, DataError, DataTask, Finding, Objection, Restore, Start,
@@ -39,9 +44,11 @@ impl<H: DataHost> Step<'_, H> {
                 self.records.add_finding(finding);
             }
         }
-        // Keep what the operator agreed to lose. After a return to the origin, the intact records are in
-        // the origin's copy, which the restart needs until `verify` runs `retain_lost_data`.
-        if let Some(copy) = replaced.filter(|_| self.may_discard_records(task, &start)) {
+        // Keep the copy of what the operator agreed to lose, in case that was a mistake. If an earlier
+        // attempt's copy has those records instead, `verify` retains that one.
+        if let Some(copy) = replaced
+            && self.may_discard_records(task, &start)
+        {
             self.records.retain_replaced(copy, self.host.unix_ms());
         }
         self.records.record_start(saved, self.host.fence())?;
@@ -49,7 +56,8 @@ impl<H: DataHost> Step<'_, H> {
         Ok(self.finish_restores().await?)
     }
 
-    /// Whether the start may lose stored records with consent. No copy holds the models in memory.
+    /// Whether the start may discard stored records with the operator's consent. Consent for the models in
+    /// memory does not count, because no copy holds them.
     fn may_discard_records(&self, task: &DataTask, start: &Start) -> bool {
         let in_memory = self.host.layout().in_memory;
         let accepts_stored_loss = !task.policy.accept_loss.is_subset(&in_memory);
@@ -57,7 +65,8 @@ impl<H: DataHost> Step<'_, H> {
         start.restores_backup || (replaces_data && accepts_stored_loss)
     }
 
-    /// Returns the finding for a restore that changes a model's files.
+    /// Returns the operator's note about a restore, unless it changes no model's files. `replaced` is the
+    /// copy of the files from before the restore.
     async fn describe(
         &mut self,
         restore: &Restore,
@@ -66,8 +75,10 @@ impl<H: DataHost> Step<'_, H> {
         let from = restore.copy.clone();
         let models = match &restore.models {
             Some(models) => models.clone(),
+            // Every file is restored, so the note names the models that differ.
             None => &self.host.changed_models(&from).await? & &self.host.layout().restorable,
         };
+        // Such a copy holds current data, which was exported in a form that an older binary reads.
         if from.is_converted() {
             return Ok(Some(Finding::Converted { models }));
         }
@@ -87,6 +98,7 @@ impl<H: DataHost> Step<'_, H> {
         };
         let (restores, end) = match self.host.observe_process().await? {
             Process::Stopped { .. } => (restart.unfinished().to_vec(), RestoresEnd::Completed),
+            // An operator has forced a start, and files must not change under a running database.
             Process::Running(_) => (Vec::new(), RestoresEnd::Abandoned),
         };
         let mut cancelled = Vec::new();
@@ -95,8 +107,9 @@ impl<H: DataHost> Step<'_, H> {
                 self.replace_files(restore).await?;
                 continue;
             }
-            // The target now starts on files that its decision meant to replace. Only `verify`
-            // still guards the data, and it runs only with data checks.
+            // A database with its own replication log must not get older files: it would lack entries
+            // that it has acknowledged. The binary then starts on the files that the decision meant to
+            // replace, and only the checks after the start, if the node has them, guard the data.
             cancelled.push(&restore.copy);
             if let Some(undo) = undo_of(restore, &self.host.copies().await?) {
                 self.replace_files(&undo).await?;
@@ -114,8 +127,9 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Refuses a task that would not repair half-restored files. `verify` would
-    /// compare the mixed files with themselves, and then delete the copy that repairs them.
+    /// If the restore of a `--back-up-data` copy was cut short, refuses every task that does not repeat it.
+    /// The checks would otherwise compare the mixed files with themselves, pass, and then delete the copy
+    /// that repairs them.
     ///
     /// Without that copy no repair is possible, so every task may proceed. The caller runs
     /// `finish_restores` first, and stores the records after a refusal.
@@ -129,6 +143,7 @@ impl<H: DataHost> Step<'_, H> {
         if let RestoreChoice::WholeCopy(_) = choose_restore(task, &self.host.copies().await?) {
             return Ok(());
         }
+        // The message advises deleting the copy, which the host refuses while the restart needs it.
         self.records.release_copy(&copy)?;
         Err(Objection::Failed(DataError::unavailable(format!(
             "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
@@ -136,7 +151,7 @@ impl<H: DataHost> Step<'_, H> {
         ))))
     }
 
-    /// On a full disk, deletes the spare copies and tries once more.
+    /// Runs one restore. On a full disk, it deletes the copies that are not needed, and tries once more.
     async fn replace_files(&mut self, restore: &Restore) -> Result<(), DataError> {
         let (copy, models) = (&restore.copy, restore.models.as_ref());
         match self.host.restore(copy, models).await {
@@ -148,12 +163,13 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns what cancels a restore that the database does not allow. It may have begun while it was
-/// still allowed, after saving the live files as `replaced-X`. Putting those back gives the
-/// database its whole log. Without that copy, no file was replaced.
+/// Returns the restore that undoes a forbidden one, which may have begun while it was still allowed.
 ///
-/// `X` names one plan and is deleted once restored, so `replaced-X` is taken to precede this restore.
-/// It is older if that plan made `X` twice. Step 2 has then retained the live files under a number.
+/// Before the restore of a `--back-up-data` copy `X`, step 2 saves the live files as `replaced-X`. Putting
+/// those back gives the database its whole replication log. Without that copy, there is nothing to undo.
+///
+/// If one plan made and restored `X` twice, `replaced-X` dates from the first time, and this returns to
+/// those older files. The newer ones are not lost: step 2 has kept them in a numbered copy.
 fn undo_of(restore: &Restore, copies: &[CopyInfo]) -> Option<Restore> {
     let saved = copies.iter().find(|it| it.id == restore.copy.replaced())?;
     Some(Restore::everything(&saved.id))

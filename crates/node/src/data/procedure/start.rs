@@ -1,8 +1,13 @@
-//! The step while the database is down. It confirms the decision from before the stop or decides
-//! again, and then has `save` and `restore` carry it out.
+//! The step between the stop of a database and the start of the next binary.
 //!
-//! With data checks, a restore discards only the writes that its decision has seen or that
-//! the operator has given up. Nothing is restored while the database runs.
+//! Before the stop, `protect` decided which files to restore, and recorded that as the *pending*
+//! decision. Since then, the stop may have saved more records, or a client may have written. This step
+//! keeps that decision or decides again, and then copies the files and runs the restores. A restore thus
+//! discards only the writes that its decision has seen, or that the operator has given up.
+//!
+//! A *fence* is an unbroken period in which clients are shut out. If the fence of the decision is still
+//! up, no client has written since. A *backup* is the copy of the whole data directory that
+//! `roll --back-up-data` makes.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -19,13 +24,15 @@ use crate::data::records::{Pending, Restart};
 /// What becomes of the decision from before the stop.
 #[derive(Debug)]
 enum Next {
-    /// This binary has no decision, and the data is not checked.
+    /// There is no decision for this binary, and the node has no data checks. The files stay as they are.
     StartUnprotected,
-    /// This binary has no decision, and ran last. It starts as after a crash.
+    /// There is no decision for this binary, but it was the last to run. It starts on its own files, as
+    /// after a crash.
     StartAgain,
     /// The decision is carried out as it is.
     Keep(Pending),
-    /// `check_after_stop` can add restores of the files that no model explains, or refuse the start.
+    /// The decision stands for the data that the host can count. The other files, such as a write-ahead
+    /// log, are judged again as the stop has left them, which can add restores or refuse the start.
     Check(Pending),
     /// The decision is missing or outdated.
     Decide,
@@ -35,34 +42,47 @@ enum Next {
 struct AfterStop {
     /// Data checks apply to this node. See `Records::is_checked`.
     is_checked: bool,
+    /// The current fence, or `None` if clients can reach the database.
     fence: Option<Fence>,
-    /// See `Step::has_unseen_records`.
+    /// The database could not be counted before its stop, and has saved data that the target of its
+    /// rollback may not support.
     has_unseen_records: bool,
 }
 
 impl Next {
     fn of(restart: &Restart, binary: Digest, now: &AfterStop) -> Self {
-        let task = restart.task();
-        let has_unit_connected = |it: &Pending| {
-            it.fence != now.fence && is_same_hold(it.fence.as_ref(), now.fence.as_ref())
+        let Some(pending) = restart.pending_for(binary).cloned() else {
+            return if !now.is_checked {
+                Self::StartUnprotected
+            } else if restart.last_binary() == binary {
+                Self::StartAgain
+            } else {
+                Self::Decide
+            };
         };
-        let is_fenced = |it: &Pending| is_unbroken(it.fence.as_ref(), now.fence.as_ref());
-        match restart.pending_for(binary).cloned() {
-            None if !now.is_checked => Self::StartUnprotected,
-            None if restart.last_binary() == binary => Self::StartAgain,
-            None => Self::Decide,
-            Some(it) if !now.is_checked => Self::Keep(it),
-            // The operator's consent covers whatever the stop has saved, and no client has written since.
-            Some(it) if it.start.restores_backup && !task.policy.recovery && is_fenced(&it) => {
-                Self::Keep(it)
-            }
-            // These decisions did not see what the stop has saved, or what `ExecStop=` has written.
-            Some(it) if it.start.restores_backup || now.has_unseen_records => Self::Decide,
-            Some(it) if task.is_rollback && has_unit_connected(&it) => Self::Decide,
-            Some(it) if it.start.restores.is_empty() => Self::Check(it),
-            Some(it) if is_fenced(&it) => Self::Check(it),
-            // The restore would discard what a client may have written since the decision.
-            Some(_) => Self::Decide,
+        if !now.is_checked {
+            return Self::Keep(pending);
+        }
+        let task = restart.task();
+        let is_fenced = is_unbroken(pending.fence.as_ref(), now.fence.as_ref());
+        if pending.start.restores_backup {
+            // An operator's consent covers whatever the stop has saved, but not a later client's write.
+            // An automatic rollback (`recovery`) has no consent at all.
+            return match is_fenced && !task.policy.recovery {
+                true => Self::Keep(pending),
+                false => Self::Decide,
+            };
+        }
+        // Clients stayed out, but the systemd unit's `ExecStop=` command connected, and may have written.
+        let has_unit_connected =
+            !is_fenced && is_same_hold(pending.fence.as_ref(), now.fence.as_ref());
+        let may_discard_client_writes = !is_fenced && !pending.start.restores.is_empty();
+        let is_outdated = now.has_unseen_records
+            || (task.is_rollback && has_unit_connected)
+            || may_discard_client_writes;
+        match is_outdated {
+            true => Self::Decide,
+            false => Self::Check(pending),
         }
     }
 }
@@ -77,7 +97,8 @@ pub async fn before_start(
     purpose: Purpose<'_>,
 ) -> Result<(), Objection> {
     let mut records = host.load().await?;
-    // A rollback that has not passed through `protect` has no record of its restore yet.
+    // Without data checks, a rollback may not have passed through `protect`. It must still restore its
+    // backup, so that is recorded now.
     if purpose == Purpose::Rollback && records.restart().is_none() && !records.is_checked() {
         let task = DataTask::recovery(binary);
         let copies = host.copies().await?;
@@ -88,7 +109,8 @@ pub async fn before_start(
     // A host can also change the binary without `protect`, when it recovers without a plan.
     let changes_binary = records.is_checked() && records.writer() != Some(binary);
     let is_restart = records.restart().is_some() || changes_binary;
-    if !is_restart && !matches!(purpose, Purpose::BackedUpUpdate(..)) {
+    let makes_backup = matches!(purpose, Purpose::BackedUpUpdate(..));
+    if !is_restart && !makes_backup {
         return Ok(());
     }
     let process = host.observe_process().await?;
@@ -97,7 +119,8 @@ pub async fn before_start(
     }
     let mut step = Step { host, records };
     if is_restart {
-        // This comes first, because a restore replaces the files that show what the process held.
+        // Record what ended with the process, and whether it saved. This comes first, because a restore
+        // replaces the files that show both.
         step.note_exit().await?;
         step.check_save().await;
         step.finish_restores().await?;
@@ -116,6 +139,7 @@ pub async fn before_start(
 }
 
 impl<H: DataHost> Step<'_, H> {
+    /// Settles on a decision for `binary`, and carries it out or records its refusal.
     async fn prepare_files(
         &mut self,
         binary: Digest,
@@ -128,23 +152,26 @@ impl<H: DataHost> Step<'_, H> {
             has_unseen_records: self.has_unseen_records(binary).await?,
         };
         let restart = self.records.restart();
-        // Consent that was given for another binary does not apply.
+        // The operator's consent applies only to the binary that it was given for. Any other binary gets
+        // the task of an automatic rollback, which accepts no loss.
         let task = restart.map(Restart::task).filter(|it| it.target == binary);
         let task = task.cloned().unwrap_or(DataTask::recovery(binary));
         // An interrupted run of this step may already have made its copy. That copy was made after the
-        // stop, so a broken fence does not outdate it: see the invariant in `save`.
+        // stop, and no binary has run since, so it is reused.
         let save = restart.and_then(|it| it.pending_for(binary)?.save.clone());
-        let (decided, fence) = match restart.map_or(Next::Decide, |it| Next::of(it, binary, &now)) {
+        let next = restart.map_or(Next::Decide, |restart| Next::of(restart, binary, &now));
+        // `fence` is the one under which the restores were decided.
+        let (decided, fence) = match next {
             Next::StartUnprotected => return Ok(()),
             Next::StartAgain => {
                 self.records.record_same_binary_start()?;
                 return Ok(self.store().await?);
             }
-            Next::Keep(it) => (Ok(it.start), it.fence),
-            Next::Check(it) => (
-                self.check_after_stop(&task, process, it.start).await,
-                it.fence,
-            ),
+            Next::Keep(pending) => (Ok(pending.start), pending.fence),
+            Next::Check(pending) => {
+                let checked = self.check_after_stop(&task, process, pending.start).await;
+                (checked, pending.fence)
+            }
             Next::Decide => (self.decide_again(&task, process).await?, now.fence),
         };
         if let Err(objection) = &decided {
@@ -156,7 +183,8 @@ impl<H: DataHost> Step<'_, H> {
             .await
     }
 
-    /// Returns the decision, or fails if its facts cannot be gathered.
+    /// Decides on the stopped database's files. The inner result is the decision, whose refusal the caller
+    /// records for `status`. The outer error means that the facts could not be gathered.
     async fn decide_again(
         &mut self,
         task: &DataTask,
@@ -175,7 +203,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Forgets the restart in progress, because a database backup replaces all data on purpose.
+/// Forgets the restart in progress and the verified counts. The host calls this when an operator restores a
+/// backup that the database wrote itself. That replaces all data on purpose, and must not count as a loss.
 pub async fn abandon(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut records = host.load().await?;
     if records.restart().is_none() && records.writer().is_none() {

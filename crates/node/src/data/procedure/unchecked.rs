@@ -1,44 +1,66 @@
-//! Ends a restart whose data cannot be checked, if keeping clients out would protect nothing (R18).
+//! Lets a node serve although its data could not be counted after a restart.
+//!
+//! Clients are shut out until the `verify` step has compared the data. If the count keeps failing, for
+//! example because the database refuses the daemon's login, that would be an outage without end. `verify`
+//! therefore calls `end_unchecked` after each failure. It ends the restart if keeping clients out protects
+//! nothing, and reports that the data was not checked.
 
 use aegis_updates_model::data::{Amount, DataError, Finding, Objection};
 
 use super::host::{DataHost, Process};
 use super::step::Step;
 
-/// How long a check that may pass is repeated.
+/// How long a failing count is repeated before the node serves without it.
 const RETRY_MS: u64 = 10_000;
 
 impl<H: DataHost> Step<'_, H> {
-    /// Returns the findings if the node serves despite `objection`. An import that is due stays due, and
-    /// every copy stays.
+    /// Ends the restart despite `objection`, the failure of `verify`, and returns the notes for the
+    /// operator. Returns `None` if the node must stay out of rotation for now.
+    ///
+    /// No copy of the data is deleted, and secrets that still await their import stay exported.
     pub(super) async fn end_unchecked(
         &mut self,
         objection: &Objection,
     ) -> Result<Option<Vec<Finding>>, DataError> {
-        let Some((restart, why)) = self.records.restart().zip(cause_of(objection)) else {
+        let Some((restart, why)) = self.records.restart().zip(why_uncounted(objection)) else {
             return Ok(None);
         };
         let binary = restart.last_binary();
+        // Client writes could make a loss permanent, or stand in the way of a rollback.
         if restart.reason_to_shut_out(binary).is_some() {
             return Ok(None);
         }
         let now_ms = self.host.unix_ms();
-        let retry_ms = match restart.task().is_rollback && restart.has_own_files(binary) {
-            true if why.is_interruption() => RETRY_MS.min(restart.task().start_timeout.0 / 2),
-            true => 0,
-            // The node fails first, so that the plan does not continue on unchecked data.
-            false if !self.host.has_given_up() => return Ok(None),
-            false => RETRY_MS,
+        let task = restart.task();
+        // The last verified binary runs again, on the files as it left them.
+        let is_back_on_own_files = task.is_rollback && restart.has_own_files(binary);
+        // Any other start must first fail the node, so that the plan does not continue on unchecked data.
+        if !is_back_on_own_files && !self.host.has_given_up() {
+            return Ok(None);
+        }
+        let retry_ms = if !is_back_on_own_files {
+            RETRY_MS
+        } else if why.is_interruption() {
+            // The retries must end before the rollback times out.
+            RETRY_MS.min(task.start_timeout.0 / 2)
+        } else {
+            // The database has refused the count, and would refuse it again.
+            0
         };
-        let has_replaced_data = restart.task().is_rollback && !restart.has_own_files(binary);
-        let replaced = restart.origin().copy.clone().filter(|_| has_replaced_data);
-        if self.records.record_unchecked(now_ms)? < retry_ms {
-            return self.store().await.map(|()| None);
+        // Any other rollback may have lost records unnoticed, so the copy from before the restart is kept.
+        let copy_to_keep = match task.is_rollback && !is_back_on_own_files {
+            true => restart.origin().copy.clone(),
+            false => None,
+        };
+        let failing_for_ms = self.records.record_unchecked(now_ms)?;
+        if failing_for_ms < retry_ms {
+            self.store().await?;
+            return Ok(None);
         }
         if self.host.observe_process().await? != Process::Running(binary) {
             return Ok(None);
         }
-        if let Some((copy, _)) = replaced {
+        if let Some((copy, _)) = copy_to_keep {
             self.records.retain_replaced(&copy, now_ms);
         }
         self.records.add_finding(Finding::NotCompared(why.clone()));
@@ -48,10 +70,11 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns why the data could not be counted, or `None` if records are known to be missing.
-fn cause_of(objection: &Objection) -> Option<&DataError> {
+/// Returns why the data could not be counted, or `None` if the objection has another cause.
+fn why_uncounted(objection: &Objection) -> Option<&DataError> {
     match objection {
         Objection::NotVerified(why) => Some(why),
+        // The requests for one kind of data fail, although its records may be there.
         Objection::Missing(losses) => match &losses.first()?.amount {
             Amount::NotServed { why, .. } => Some(why),
             _ => None,

@@ -1,0 +1,178 @@
+//! Works out what a restarted database should hold, and which losses do not keep it out of rotation.
+//! `Check::compare` passes both to `judge`.
+//!
+//! Records are counted by *model* (kind of data). A model that was restored should hold what its copy held.
+//! Any other should hold what the *origin* did: the last verified binary, before its stop. A *fence* is an
+//! unbroken period in which clients are shut out. Without one, a client may explain a lower count.
+
+use std::collections::BTreeSet;
+
+use aegis_updates_model::data::{Fence, PATH_PREFIX, Reading, Storage, is_same_hold};
+use aegis_updates_model::plans::data_policy::OTHER_FILES;
+
+use super::{Check, Counted};
+use crate::data::decision::{Basis, Expected, Tolerance};
+use crate::data::procedure::host::DataHost;
+use crate::data::records::Restart;
+
+impl<H: DataHost> Check<'_, H> {
+    /// Returns what the database should hold, in parts that each cover some models.
+    ///
+    /// `before` is the origin's count, if there is one. `is_live_count` is false if the restarted process
+    /// itself could not be counted. Call this after that count, so that the current fence covers it.
+    pub(super) fn expected(
+        &mut self,
+        before: Option<&Counted>,
+        is_live_count: bool,
+    ) -> Vec<Expected> {
+        let fence = self.host.fence();
+        let mut parts = self.expected_of_restores(fence.as_ref());
+        parts.extend(self.expected_of_origin(before, fence.as_ref()));
+        // A count of the files does not see the secrets that were imported into the live process.
+        if !is_live_count && self.records.carry().export().secrets > 0 {
+            let in_memory = self.host.layout().in_memory;
+            for part in &mut parts {
+                part.reading = part.reading.only(|model| !in_memory.contains(model));
+            }
+        }
+        parts
+    }
+
+    /// Returns a part for each restore of single models whose copy was counted before the start.
+    fn expected_of_restores(&self, fence: Option<&Fence>) -> Vec<Expected> {
+        let mut parts = Vec::new();
+        // If several attempts have restored a model, only the newest restore counts.
+        let mut restored_later = BTreeSet::new();
+        for restore in self.restart.restores().iter().rev() {
+            // A restore of all files returns to the origin.
+            let Some(models) = &restore.models else {
+                continue;
+            };
+            if let Some(in_copy) = &restore.expected {
+                let current = models - &restored_later;
+                parts.push(Expected {
+                    reading: in_copy.only(|model| current.contains(model)),
+                    basis: basis_between(self.restart.start_fence(), fence),
+                    source: Some((restore.copy.clone(), self.restart.task().target)),
+                    control: None,
+                });
+            }
+            restored_later.extend(models.iter().cloned());
+        }
+        parts
+    }
+
+    /// Returns the parts for the models that were not restored.
+    fn expected_of_origin(&self, before: Option<&Counted>, fence: Option<&Fence>) -> Vec<Expected> {
+        let restart = self.restart;
+        let origin = restart.origin();
+        // A request that outlasted the count may have deleted records. An irreversible update has no copy
+        // that could show whether it did.
+        let lacks_copy = restart.task().is_irreversible && origin.copy.is_none();
+        let (reading, basis) = match (before, self.records.last_reading()) {
+            (Some((reading, _)), _) if reading.has_running_request && lacks_copy => {
+                (reading, Basis::Drained)
+            }
+            (Some((reading, then)), _) => (reading, basis_between(then.as_ref(), fence)),
+            (None, Some(older)) => (older, Basis::Old),
+            (None, None) => return Vec::new(),
+        };
+        let restored = restored_models(restart);
+        let restorable = self.host.layout().restorable;
+        // A model without files of its own is stored among the `other-files`.
+        let is_restored = |model: &str| {
+            restored.contains(model)
+                || (restored.contains(OTHER_FILES) && !restorable.contains(model))
+        };
+        let part = |reading: Reading, basis| Expected {
+            reading,
+            basis,
+            source: origin.copy.clone().map(|(copy, _)| (copy, origin.binary)),
+            control: None,
+        };
+        // An earlier attempt lacked records of the suspect models, so no client is assumed to have deleted
+        // those. This keeps a retry from passing with the same loss.
+        let strict_basis = match basis {
+            Basis::Exact | Basis::Drained => Basis::Exact,
+            Basis::Old => Basis::Old,
+        };
+        let kept = reading.only(|model| !is_restored(model));
+        let is_suspect = |model: &str| restart.suspect().contains(model);
+        vec![
+            part(kept.only(|model| !is_suspect(model)), basis),
+            part(kept.only(is_suspect), strict_basis),
+        ]
+    }
+
+    /// Returns the models whose loss does not keep the node out of rotation.
+    pub(super) fn tolerance(&self, before: Option<&Counted>) -> Tolerance {
+        Tolerance {
+            accepted: self.accepted_models(),
+            accepted_earlier: self.restart.accepted().clone(),
+            unrecoverable: self.unrecoverable_models(before),
+        }
+    }
+
+    /// Returns the models whose records were in no file, so that no rollback could bring them back.
+    fn unrecoverable_models(&self, before: Option<&Counted>) -> BTreeSet<String> {
+        let layout = self.host.layout();
+        let mut models = layout.in_memory;
+        // Without a data directory, every model is in memory.
+        if layout.storage == Storage::Memory {
+            models.extend(layout.restorable);
+        }
+        // This binary kept the survivors when it was tried on a copy, so it must keep them here too.
+        if let Some(survivors) = self.records.survivors(self.binary) {
+            models.retain(|model| !survivors.contains(model));
+        }
+        if let Some((reading, _)) = before {
+            models.extend(reading.unsaved.iter().cloned());
+        }
+        models
+    }
+
+    /// Returns the models in which the operator's `--accept-loss` excuses a lower count.
+    fn accepted_models(&self) -> BTreeSet<String> {
+        let restart = self.restart;
+        let layout = self.host.layout();
+        let mut accepted = restart
+            .policy_for(self.binary)
+            .accepted(&layout.in_other_files);
+        // The earlier counts include the records of a write-ahead log that the operator agreed to discard,
+        // and those can belong to any model.
+        if accepted.contains(OTHER_FILES) && may_discard_log(restart) {
+            accepted.extend(layout.restorable);
+        }
+        // A restored model must be complete. The consent covered only the changes since its copy.
+        if restart.task().is_rollback || restart.task().policy.restore_copy.is_some() {
+            accepted = &accepted - &restored_models(restart);
+        }
+        accepted
+    }
+}
+
+/// Returns how strictly a count that was taken under the fence `then` applies `now`.
+fn basis_between(then: Option<&Fence>, now: Option<&Fence>) -> Basis {
+    match is_same_hold(then, now) {
+        true => Basis::Exact,
+        false => Basis::Drained,
+    }
+}
+
+fn restored_models(restart: &Restart) -> BTreeSet<String> {
+    let lists = restart
+        .restores()
+        .iter()
+        .flat_map(|restore| &restore.models);
+    lists.flatten().cloned().collect()
+}
+
+/// Whether a restore has replaced files of no known model, which it lists with `PATH_PREFIX`. A restore from
+/// the origin's own copy does not count, because it discards nothing that the origin counted.
+fn may_discard_log(restart: &Restart) -> bool {
+    let own_copy = restart.origin().copy.as_ref().map(|(copy, _)| copy);
+    restart.restores().iter().any(|restore| {
+        let mut models = restore.models.iter().flatten();
+        Some(&restore.copy) != own_copy && models.any(|it| it.starts_with(PATH_PREFIX))
+    })
+}
