@@ -1,20 +1,28 @@
 //! Chooses the binary that the built-in supervisor starts after a crash or a reboot.
 //!
-//! Such a start has no data checks. It therefore never falls back to a binary other than the one
-//! that last opened the data, which an older one may not be able to read (R15).
+//! The installed file may have been replaced or deleted by hand. Such a start has no data checks, and
+//! another binary may be unable to read the data. The supervisor therefore starts only a binary that it
+//! knows, and falls back only to the one that last opened the data.
 
 use aegis_updates_model::base::digest::Digest;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
+    /// Start the file at the install path.
     Installed,
-    /// The saved copy of this binary. Without one, the start is held.
+    /// Start the host's saved copy of this binary. If there is none, start nothing.
     Saved(Digest),
+    /// Start nothing.
     Wait,
 }
 
-/// `allowed` comes from `Ledger::startable_binaries`. `last_started` is the supervisor's own record,
-/// which survives a reset of the ledger. It is `None` for a database that was started by hand.
+/// Chooses the binary to start.
+///
+/// - `installed` is the digest of the file at the install path, if that can be read.
+/// - `is_locked`: the daemon has blocked starts, because it is copying or restoring the data.
+/// - `allowed` are the binaries that the daemon lets start, with the one that last ran first.
+/// - `last_started` is the supervisor's own record, which survives a reset of the daemon's state. It is
+///   `None` for a database that was started by hand.
 pub fn choose(
     installed: Option<Digest>,
     is_locked: bool,
@@ -24,11 +32,12 @@ pub fn choose(
     if installed.is_some_and(|it| allowed.contains(&it) || last_started == Some(it)) {
         return Choice::Installed;
     }
-    // Under the start lock, the files may be partly restored.
-    let opener = last_started.or(allowed.first().copied());
-    opener
-        .filter(|_| !is_locked)
-        .map_or(Choice::Wait, Choice::Saved)
+    // The lock guards the install path. A saved copy would bypass it, and start on partly restored files.
+    if is_locked {
+        return Choice::Wait;
+    }
+    let last_on_data = last_started.or(allowed.first().copied());
+    last_on_data.map_or(Choice::Wait, Choice::Saved)
 }
 
 #[cfg(test)]

@@ -1,4 +1,15 @@
-//! Decides whether a start gets the edited settings or the previous ones.
+//! Decides whether a database starts with an operator's edited settings or with the previous ones.
+//!
+//! An *edit* is a change to the database's arguments or environment that a plan applies with its restart.
+//! If that restart fails, the rollback should undo the edit too. That is safe only if no client has
+//! written with the new settings, which an unbroken `Fence` proves: a period in which the host shut all
+//! clients out.
+//!
+//! ```text
+//! Staged -> Applied -> Kept          clients have had access
+//!   ^          |
+//!   +----- Restoring                 a rollback behind the same fence
+//! ```
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
@@ -18,7 +29,7 @@ pub enum EditPhase {
     Applied { fence: Option<Fence> },
     /// A rollback is restoring the previous settings. Ends when the database serves.
     Restoring,
-    /// Clients may have written with the new settings. Taking back a passphrase or a data directory
+    /// Clients may have written with the new settings. Reverting a passphrase or a data directory
     /// would hide those writes, so a rollback keeps the edit.
     Kept,
 }
@@ -27,7 +38,7 @@ pub enum EditPhase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Direction {
-    /// The plan that staged the edit starts its target.
+    /// The plan that staged the edit starts the binary that it installs.
     Forward,
     /// A rollback, or a recovery to another binary.
     Back,
@@ -37,13 +48,18 @@ pub enum Direction {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Moment {
+    /// Just before a stop. Unless `stays_down`, the manager may start the next process at once.
     Stop { stays_down: bool },
+    /// Just before a start. If `is_running`, a process already exists.
     Start { is_running: bool },
 }
 
 impl Direction {
-    /// Whether the settings are chosen now. That is as late as possible, because a stop can fail, and
-    /// a running process takes writes if its fence lapses.
+    /// Whether the settings of the next process must be chosen at this moment.
+    ///
+    /// They are chosen as late as possible. An edit is applied at the stop only if the manager may then
+    /// restart the database automatically. It is undone only once no process runs, because a stop can
+    /// fail, and that process would take writes with the new settings if its fence lapsed.
     pub const fn is_due(self, moment: Moment) -> bool {
         match (self, moment) {
             (Self::Forward, Moment::Stop { stays_down }) => !stays_down,
@@ -71,7 +87,8 @@ impl Direction {
 }
 
 impl EditPhase {
-    /// Returns the phase in which the database is restarted. Safe to repeat.
+    /// Returns the phase in which the database is restarted. `fence` is the current one. Calling this
+    /// again for the same restart changes nothing.
     pub fn at_restart(&self, direction: Direction, fence: Option<Fence>) -> Self {
         match (self, direction) {
             (Self::Staged | Self::Restoring, Direction::Forward) => Self::Applied { fence },
@@ -85,7 +102,8 @@ impl EditPhase {
         }
     }
 
-    /// Returns the phase once the restarted database was seen healthy.
+    /// Returns the phase once the restarted database was seen healthy. `fence` is the current one, and
+    /// `None` means that clients have access.
     pub fn when_healthy(&self, fence: Option<&Fence>) -> Self {
         match self {
             Self::Applied { fence: then } if !is_unbroken(then.as_ref(), fence) => Self::Kept,

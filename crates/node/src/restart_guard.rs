@@ -1,7 +1,8 @@
 //! Decides whether a database that exited as its group's leader may start again.
 //!
 //! In a database without elections, it would lead again with whatever it last saved, and its
-//! followers would replace their newer data with that.
+//! followers would replace their newer data with that. The built-in supervisor therefore probes the
+//! other members, its peers, and *holds* the start while one of them may have data.
 
 /// What a probe found at another member of the group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -9,18 +10,24 @@
 pub enum PeerData {
     /// The host refused the connection, so its database is not running.
     Down,
+    /// The database runs, and has no data to lose.
     Empty,
+    /// The probe was inconclusive, so the peer may have data.
     Unknown,
+    /// The database runs, and has data.
     Present {
         is_leader: bool,
-        /// The position in the replication stream.
+        /// The position in the replication stream. A higher one means newer data.
         offset: u64,
+        /// The peer is eligible to become the leader.
         can_lead: bool,
     },
 }
 
-/// Whether the start must wait for an operator. A hold does not end because a peer goes down, since
-/// that peer may return with its data.
+/// Whether the start must wait for an operator. `is_held` means that it is already waiting.
+///
+/// A peer that is down does not begin a hold. It does not end one either, because it may return with
+/// its data.
 pub fn must_hold(peers: &[PeerData], is_held: bool) -> bool {
     peers.iter().any(|peer| match peer {
         PeerData::Empty => false,
@@ -43,6 +50,7 @@ pub fn successor(peers: &[PeerData]) -> Option<usize> {
             } => Some(((is_leader, offset, can_lead), index)),
             _ => None,
         });
+    // The tuples are compared field by field, and `true` ranks above `false`.
     ranked.max().map(|(_, index)| index)
 }
 

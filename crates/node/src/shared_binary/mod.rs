@@ -1,9 +1,12 @@
 //! Decides which binary belongs in a file that several nodes of one host were started from.
 //!
-//! Each node runs a private copy, but the operator's ecosystem file or unit still names the shared
-//! file. That file therefore holds the highest version that any of its nodes runs, so that a start
-//! from it never puts an older binary on newer data (R15). A release can rewrite the data as it
-//! starts, so it counts from just before that start, unless a mount hides the file from the node.
+//! Updates move each node to a *private copy* of the binary, so that the nodes can be updated one at a
+//! time. But the operator's configuration (a PM2 ecosystem file or a systemd unit) still names the
+//! *shared file*, and a start by hand may use it. That file therefore holds the highest version that any
+//! of its nodes runs, so that such a start never puts an older binary on newer data.
+//!
+//! Every second, each node's daemon publishes a `Sharer` report, reads those of the others, and calls
+//! `decide`. Throughout this module, `file` is the digest of the shared file's current content.
 
 #[cfg(test)]
 mod tests;
@@ -20,12 +23,14 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct History {
-    /// The binary that the node last ran outside an update, or the newer one that an update has started.
+    /// The binary that the node's data needs: the one that it last ran outside an update, or the newer
+    /// one that an update has started.
     pub settled: Option<Binary>,
-    /// The binary from which the node has returned to an older one.
+    /// The binary from which the node was rolled back or downgraded, if that was its last change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<Digest>,
-    /// The file's content when it was last equal to a node's binary. Any other is the operator's.
+    /// The file's content when it was last equal to a node's binary. Content that is neither this nor a
+    /// node's binary was put there by an operator.
     pub followed: Option<Binary>,
     /// Every content that `followed` has had.
     pub held: BTreeSet<Digest>,
@@ -43,11 +48,13 @@ pub struct Sharer {
     pub running: Option<Digest>,
     /// The target of the update or rollback that the node is in.
     pub updating_to: Option<Digest>,
-    /// The node's saved configuration is known to name its private copy, or needs no move: between
-    /// plans, PM2's list names the shared file for a node that no plan has restarted.
+    /// The file can be replaced without changing which binary this node starts after a reboot, because
+    /// the process manager's saved configuration names the private copy. A PM2 node that no plan has
+    /// restarted is exempt: between plans, its saved entry deliberately names the shared file.
     pub has_moved: bool,
     #[serde(default)]
     pub access: Access,
+    /// The node's cluster has an active plan, which may still change its binary.
     #[serde(default)]
     pub is_in_plan: bool,
 }
@@ -56,12 +63,13 @@ pub struct Sharer {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Access {
-    /// An ecosystem file can start it.
+    /// A start from the configuration runs the shared file itself, as with PM2.
     #[default]
     Direct,
-    /// The unit gets the private copy in its place.
+    /// A mount in the systemd unit puts the private copy in the file's place.
     Covered,
-    /// The same, and the unit's path has a symbolic link, so the file belongs to one release.
+    /// Like `Covered`, and the unit reaches the file through a symbolic link, as in `current/bin/db`.
+    /// The file is then part of one release's directory.
     CoveredBehindLink,
 }
 
@@ -70,9 +78,11 @@ pub type Sharers = [(NodeName, Option<Sharer>)];
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
+    /// The file stays as it is, and there is nothing to report.
     Keep,
-    /// The file must change, but a reboot would still start a node from it.
+    /// The file must change, but a reboot would still start a node from it. See `Sharer::has_moved`.
     AwaitMoves,
+    /// The file is to be replaced with this binary.
     Replace(Binary),
     /// The file should hold this binary, and an operator has to act.
     Report(Binary, Obstacle),
@@ -93,18 +103,21 @@ pub enum Obstacle {
 }
 
 impl Sharer {
-    /// Records that an update is about to start `target`. Returns whether that matters to the file.
+    /// Records that an update is about to start `target`. Returns whether the file must follow it now.
+    ///
+    /// A release can rewrite the data as it starts, so it counts from just before that start. That is
+    /// unnecessary for a downgrade, and for a node that cannot start the shared file.
     pub fn expect_start(&mut self, target: &Binary) -> bool {
-        let is_lower = |it: &Binary| is_below(&it.version, &target.version) || it == target;
-        let matters =
-            self.access == Access::Direct && self.history.settled.as_ref().is_none_or(is_lower);
-        if matters {
+        let is_up_to_target = |it: &Binary| is_below(&it.version, &target.version) || it == target;
+        let must_follow = self.access == Access::Direct
+            && self.history.settled.as_ref().is_none_or(is_up_to_target);
+        if must_follow {
             self.history.settle(target.clone());
         }
-        matters
+        must_follow
     }
 
-    /// Whether a start from the ecosystem file would undo this node's rollback.
+    /// Whether a start from the shared file would undo this node's rollback.
     fn is_exposed_to(&self, file: Digest) -> bool {
         self.access == Access::Direct && self.history.rejected == Some(file)
     }
@@ -113,52 +126,51 @@ impl Sharer {
     ///
     /// During a plan there is none. The plan reports that daemon, and may be installing the binary again.
     pub fn awaits_report_of<'a>(&self, file: Digest, sharers: &'a Sharers) -> Option<&'a NodeName> {
-        let (node, _) = sharers.iter().find(|(_, it)| it.is_none())?;
+        let node = first_unresponsive(sharers)?;
         let is_still_needed = highest(file, sharers)?.digest == file;
         (self.is_exposed_to(file) && !is_still_needed && !self.is_in_plan).then_some(node)
     }
 
-    /// Returns the nodes that keep the file on a binary that this node has rolled back, if no plan
-    /// is about to change them.
+    /// Returns the nodes that keep the file on a binary that this node has rolled back, because they still
+    /// need it and no plan is about to change them.
     pub fn held_back_by<'a>(&self, file: Digest, sharers: &'a Sharers) -> Vec<&'a NodeName> {
-        let is_exposed = self.is_exposed_to(file);
-        let holds = |it: &Sharer| {
-            !it.is_in_plan
-                && it
-                    .history
-                    .settled
-                    .as_ref()
-                    .is_some_and(|it| it.digest == file)
-        };
-        let holders = sharers
-            .iter()
-            .filter(|(_, it)| is_exposed && it.as_ref().is_some_and(holds));
-        holders.map(|(node, _)| node).collect()
+        let mut nodes = Vec::new();
+        for (node, report) in sharers {
+            if let Some(sharer) = report
+                && let Some(needed) = &sharer.history.settled
+                && needed.digest == file
+                && !sharer.is_in_plan
+                && self.is_exposed_to(file)
+            {
+                nodes.push(node);
+            }
+        }
+        nodes
     }
 }
 
 impl History {
+    /// Records the binary that the node now needs. A change to an older version rejects the previous one.
     pub fn settle(&mut self, binary: Binary) {
-        if let Some(earlier) = self
-            .settled
-            .as_ref()
-            .filter(|it| it.digest != binary.digest)
+        if let Some(earlier) = &self.settled
+            && earlier.digest != binary.digest
         {
             self.rejected = is_below(&binary.version, &earlier.version).then_some(earlier.digest);
         }
         self.settled = Some(binary);
     }
 
-    /// Records that the file holds a binary that a node runs, if it does.
+    /// Records the file's content, if it is a binary that the nodes know. `is_run_by_other` means that a
+    /// database that is not a node uses the file.
     pub fn follow(&mut self, file: Digest, is_run_by_other: bool, sharers: &Sharers) {
         let Some(binary) = known_content(file, sharers) else {
             return;
         };
         self.followed = Some(binary.clone());
         self.held.insert(file);
-        // Only an operator can have lowered the file.
+        // No daemon takes the file below `run_by_other`. If it is lower, an operator has overruled that.
         self.run_by_other
-            .take_if(|floor| is_below(&binary.version, &floor.version));
+            .take_if(|minimum| is_below(&binary.version, &minimum.version));
         if is_run_by_other {
             self.run_by_other = Some(binary.clone());
         }
@@ -169,6 +181,12 @@ fn responding(sharers: &Sharers) -> impl Iterator<Item = &Sharer> {
     sharers.iter().filter_map(|(_, sharer)| sharer.as_ref())
 }
 
+fn first_unresponsive(sharers: &Sharers) -> Option<&NodeName> {
+    let (node, _) = sharers.iter().find(|(_, sharer)| sharer.is_none())?;
+    Some(node)
+}
+
+/// Returns the binary in the file, if a node needs it or has seen it there before.
 fn known_content(file: Digest, sharers: &Sharers) -> Option<&Binary> {
     responding(sharers)
         .flat_map(|it| it.history.settled.iter().chain(&it.history.followed))
@@ -182,7 +200,7 @@ pub fn highest(file: Digest, sharers: &Sharers) -> Option<&Binary> {
         .max_by_key(|it| (parse_reported(&it.version), it.digest == file))
 }
 
-/// Decides what to do with a shared file whose content has the digest `file`.
+/// Decides whether to replace the shared file with the highest binary that its nodes need.
 pub fn decide(
     file: Digest,
     sharers: &Sharers,
@@ -195,24 +213,18 @@ pub fn decide(
     let Some(current) = known_content(file, sharers) else {
         return report(Obstacle::OperatorsBinary);
     };
-    let has = |access| responding(sharers).any(|it| it.access == access);
-    let unresponsive = sharers.iter().find(|(_, sharer)| sharer.is_none());
     if is_below(&wanted.version, &current.version) {
-        // A node whose binary is unknown or changing may need the newer one.
-        let is_unsettled = |it: &Sharer| {
-            it.updating_to.is_some() || it.history.settled.is_none() || it.running == Some(file)
-        };
-        if unresponsive.is_some() || responding(sharers).any(is_unsettled) {
+        if may_need_current_content(file, sharers) {
             return Decision::Keep;
         }
-        let mut floors = responding(sharers).flat_map(|it| &it.history.run_by_other);
-        if floors.any(|floor| is_below(&wanted.version, &floor.version)) {
+        let mut minimums = responding(sharers).flat_map(|it| &it.history.run_by_other);
+        if minimums.any(|minimum| is_below(&wanted.version, &minimum.version)) {
             return report(Obstacle::RunByOther);
         }
-    } else if has(Access::CoveredBehindLink) && !has(Access::Direct) {
+    } else if belongs_to_release_directory(sharers) {
         return Decision::Keep;
     }
-    if let Some((node, _)) = unresponsive {
+    if let Some(node) = first_unresponsive(sharers) {
         report(Obstacle::Unresponsive(node.clone()))
     } else if is_quarantined(wanted.digest) {
         report(Obstacle::Quarantined)
@@ -221,4 +233,20 @@ pub fn decide(
     } else {
         Decision::AwaitMoves
     }
+}
+
+/// Whether it is too early to put an older version in the file, because a node still runs its content, or
+/// that node's binary is unknown or changing.
+fn may_need_current_content(file: Digest, sharers: &Sharers) -> bool {
+    let is_unsettled = |it: &Sharer| {
+        it.updating_to.is_some() || it.history.settled.is_none() || it.running == Some(file)
+    };
+    first_unresponsive(sharers).is_some() || responding(sharers).any(is_unsettled)
+}
+
+/// Whether the file is part of one release's directory, and no node can start it directly. A newer binary
+/// would protect no node there, and would mislabel that release.
+fn belongs_to_release_directory(sharers: &Sharers) -> bool {
+    let has = |access| responding(sharers).any(|it| it.access == access);
+    has(Access::CoveredBehindLink) && !has(Access::Direct)
 }
