@@ -1,8 +1,17 @@
-//! One host's logic, as pure functions.
+//! The decisions that the daemon makes for the database node on its own host, as pure functions. The
+//! `host` crate and the simulation supply the facts, and carry out the results.
 //!
-//! - `host_machine::advance` reads the node's intent, and returns what to do on this machine.
-//! - `data` decides whether the host starts a binary, restores data first, or refuses.
-//! - `automatic_start`, `edit_phase`, `hang`, `restart_guard` and `shared_binary` each make one smaller decision.
+//! | Module | Decides |
+//! |---|---|
+//! | `host_machine` | The next action on this host, from what the cluster's leader has asked of the node |
+//! | `data` | Whether the host starts a binary, restores data first, or refuses because data would be lost |
+//! | `automatic_start` | Which binary the built-in supervisor starts after a crash or a reboot |
+//! | `edit_phase` | Whether a start gets an operator's edited settings or the previous ones |
+//! | `hang` | When a database that does not respond and ignores its stop is killed |
+//! | `restart_guard` | Whether a former primary may start again, or would overwrite its replicas' data |
+//! | `shared_binary` | Which version belongs in a binary file that several nodes share |
+//!
+//! `host_model` imitates a host's response to each action, for the dry run and the tests.
 //!
 //! Nothing here reads a clock, draws random numbers, performs I/O or iterates over an unordered map.
 //! This crate's `clippy.toml` enforces that. The simulation can therefore replay any run from its seed.
