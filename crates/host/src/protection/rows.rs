@@ -17,12 +17,15 @@ use super::site::Site;
 /// The pauses before the readings that confirm a difference. The first ends most of those that a write
 /// in flight causes. More readings would use up the queries that a comparison may send.
 const CONFIRMATION_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(750)];
+/// Each table takes a query, and a comparison may send only 40 to a node. With more tables than this,
+/// it keeps them for the tables whose stored rows differ.
+const FULL_TABLES_MAX: usize = 24;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
     /// Sends no query for a table of which every node stores as many rows.
     Quick,
-    /// Also finds the rows that a transaction has deleted on only one node.
+    /// Also finds the rows that a transaction has deleted on only one node, up to `FULL_TABLES_MAX`.
     Full,
 }
 
@@ -90,9 +93,10 @@ impl<'a> Nodes<'a> {
     async fn read(&self, known: &RowGaps, only: Option<&BTreeSet<String>>) -> Comparison {
         let lists = self.counters.iter().map(|it| self.depth.limit(it.list()));
         let lists = join_all(Vec::from_iter(lists)).await;
+        let has_few_tables = lists.iter().flatten().all(|it| it.len() <= FULL_TABLES_MAX);
         let is_wanted = |table: &String, rows: &u64| match only {
             Some(only) => only.contains(table),
-            None if self.depth == Depth::Full => true,
+            None if self.depth == Depth::Full && has_few_tables => true,
             None => lists.iter().flatten().any(|it| it.get(table) != Some(rows)),
         };
         let mut counts = Vec::new();

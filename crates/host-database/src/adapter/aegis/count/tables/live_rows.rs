@@ -8,10 +8,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
 use aegis_updates_node::data::row_gaps::Tables;
+use serde::de::IgnoredAny;
 use serde_json::json;
 
+use super::is_identifier;
 use super::query::{PAGE_ROWS, QUERY_PATH};
-use super::{UNION_TABLES_MAX, is_identifier};
 use crate::adapter::aegis::count::bad_response;
 use crate::adapter::aegis::count::models::SQL;
 use crate::adapter::aegis::survey::database::DEFAULT_DATABASE;
@@ -20,8 +21,8 @@ use crate::adapter::{Aegis, json_stream};
 /// A server that ignores `X-Forwarded-For` takes these queries from the 100 a minute that it allows
 /// this host's replicated writes.
 const QUERIES_MAX: u32 = 40;
-/// A table with more rows is counted alone, which usually transfers only its last row.
-const UNION_ROWS_MAX: u64 = 5_000;
+/// A table with at most this many rows is read from its start, which always takes one query.
+const SMALL_TABLE_ROWS: u64 = 5_000;
 
 /// Reads one server for one comparison.
 pub struct RowCounter<'a> {
@@ -45,50 +46,32 @@ impl<'a> RowCounter<'a> {
         stored.map_err(|why| self.explain(why))
     }
 
-    /// Counts the live rows of tables that `list` has returned.
+    /// Counts the live rows of tables that `list` has returned. An empty table takes no query.
     pub async fn count(&self, stored: &Items) -> Tables {
         let mut tables = Tables::new();
-        let mut small = Vec::new();
         for (table, &rows) in stored {
             let count = match rows {
                 0 => Ok(0),
                 _ if !is_identifier(table) => Err(bad_response("no query can name it".to_owned())),
-                1..=UNION_ROWS_MAX => {
-                    small.push(table);
-                    continue;
-                }
-                _ => self.count_alone(table, rows).await,
+                _ => self.count_table(table, rows).await,
             };
             tables.insert(table.clone(), count);
-        }
-        for batch in small.chunks(UNION_TABLES_MAX) {
-            let counts = self.count_together(batch).await;
-            for (index, table) in batch.iter().enumerate() {
-                let count = counts.as_ref().map(|it| it[index]);
-                tables.insert((*table).clone(), count.map_err(DataError::clone));
-            }
         }
         tables
     }
 
-    async fn count_together(&self, tables: &[&String]) -> Result<Vec<u64>, DataError> {
-        let select = |(index, table)| format!("SELECT {index} FROM {table}");
-        let sql = Vec::from_iter(tables.iter().enumerate().map(select)).join(" UNION ALL ");
-        let counts = self.query(&sql, tables.len()).await?;
-        if counts.iter().sum::<u64>() >= PAGE_ROWS {
-            return Err(bad_response("it grew during the count".to_owned()));
-        }
-        Ok(counts)
-    }
-
-    /// Searches for the page on which the table ends, starting at the last stored row.
-    async fn count_alone(&self, table: &str, stored: u64) -> Result<u64, DataError> {
+    /// Searches for the page on which the table ends. In a large table, the search starts at the last
+    /// stored row, which is usually the only one that is transferred.
+    async fn count_table(&self, table: &str, stored: u64) -> Result<u64, DataError> {
         let mut at_least = 0;
         let mut at_most = stored;
-        let mut offset = stored - 1;
+        let mut offset = match stored {
+            ..=SMALL_TABLE_ROWS => 0,
+            _ => stored - 1,
+        };
         loop {
             let sql = format!("SELECT 0 FROM {table} LIMIT {PAGE_ROWS} OFFSET {offset}");
-            match self.query(&sql, 1).await?[0] {
+            match self.query(&sql).await? {
                 0 if offset > at_least => at_most = offset,
                 PAGE_ROWS.. => at_least = offset + PAGE_ROWS,
                 rows => return Ok(offset + rows),
@@ -97,8 +80,8 @@ impl<'a> RowCounter<'a> {
         }
     }
 
-    /// Runs a query whose rows each hold a number below `numbers`, and counts the rows of each number.
-    async fn query(&self, sql: &str, numbers: usize) -> Result<Vec<u64>, DataError> {
+    /// Runs a query, and returns the number of its rows.
+    async fn query(&self, sql: &str) -> Result<u64, DataError> {
         if self.queries.fetch_add(1, Ordering::Relaxed) >= QUERIES_MAX {
             let detail = format!("the comparison is limited to {QUERIES_MAX} queries per node");
             return Err(bad_response(detail));
@@ -111,12 +94,8 @@ impl<'a> RowCounter<'a> {
         let response = sent
             .await
             .map_err(|it| self.explain(self.aegis.unknown_for_route(it)))?;
-        let add = |counts: &mut Vec<u64>, [number]: [usize; 1]| {
-            if let Some(count) = counts.get_mut(number) {
-                *count += 1;
-            }
-        };
-        json_stream::fold(response, "rows", vec![0; numbers], add).await
+        let add = |rows: &mut u64, _: IgnoredAny| *rows += 1;
+        json_stream::fold(response, "rows", 0, add).await
     }
 
     /// Keeps a peer's refusal from being blamed on this host's login, which no peer receives.

@@ -26,8 +26,6 @@ use crate::adapter::aegis::survey::settled::Stored;
 /// Limits on what a count lists to detect swapped names. Counts also run while a node is drained.
 const SWAP_TABLES_MAX: usize = 32;
 const SWAP_ROWS_MAX: u64 = 10_000;
-/// How many tables one query counts. The server evaluates a union recursively.
-const UNION_TABLES_MAX: usize = 16;
 
 /// What tells which tables the process holds of a database.
 #[derive(Debug, PartialEq, Eq)]
@@ -163,14 +161,7 @@ impl Aegis {
         stored: &Items,
     ) -> Result<Items, DataError> {
         let mut tables = Items::new();
-        let not_stored = Vec::from_iter(names.iter().filter(|it| !stored.contains_key(*it)));
-        for batch in not_stored.chunks(UNION_TABLES_MAX) {
-            tables.extend(self.count_together(database, batch).await?);
-        }
         for table in names {
-            if tables.contains_key(&table) {
-                continue;
-            }
             // If the file is right, only the last row is transferred.
             let expected = stored.get(&table).copied();
             let mut skipped = expected.unwrap_or(0).saturating_sub(1);

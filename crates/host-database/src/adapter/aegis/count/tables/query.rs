@@ -2,9 +2,11 @@
 //!
 //! A server that ignores `X-Forwarded-For` allows 100 queries a minute, so each further one keeps a
 //! drained node out of rotation for 0.6 s.
+//!
+//! Each query names one table. From 0.3.1, the shield takes `UNION ALL SELECT` for an injection, and
+//! bans the sender's address for an hour.
 
 use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::reading::Items;
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -80,44 +82,6 @@ impl Aegis {
         };
         let rows = json_stream::fold(response, "rows", Listed::default(), add_row).await?;
         Ok(Some(Rows::Listed(rows)))
-    }
-
-    /// Counts several tables with one query. Returns no counts if the query fails, as it does for a
-    /// missing table, or if its result may be truncated.
-    pub(super) async fn count_together(
-        &self,
-        database: &str,
-        tables: &[&String],
-    ) -> Result<Items, DataError> {
-        let tables = Vec::from_iter(
-            tables
-                .iter()
-                .copied()
-                .filter(|it| is_identifier(it))
-                .cloned(),
-        );
-        if tables.len() < 2 {
-            return Ok(Items::new());
-        }
-        let select = |(index, table)| format!("SELECT {index} FROM {table}");
-        let sql = Vec::from_iter(tables.iter().enumerate().map(select)).join(" UNION ALL ");
-        let query = json!({ "sql": sql, "database": database });
-        let counts = async {
-            let response = self.stream(QUERY_PATH, Some(&query)).await?;
-            let add = |counts: &mut Vec<u64>, [index]: [usize; 1]| {
-                if let Some(count) = counts.get_mut(index) {
-                    *count += 1;
-                }
-            };
-            json_stream::fold(response, "rows", vec![0; tables.len()], add).await
-        };
-        match counts.await {
-            Ok(counts) if counts.iter().sum::<u64>() < PAGE_ROWS => {
-                Ok(tables.into_iter().zip(counts).collect())
-            }
-            Err(why) if why.is_interruption() => Err(why),
-            _ => Ok(Items::new()),
-        }
     }
 
     /// Finds out whether the table is the reason why a query has failed. The route for queries hides

@@ -22,13 +22,14 @@ const STARTED_UNIX_MS: u64 = 10;
 const SHOP: &str = "databases/shop.json";
 
 /// Starts a server that responds with 429 to the first `refused` requests on the query route. Also
-/// returns the number of requests on that route.
+/// returns the number of requests on that route. Like the shield, it refuses a union.
 async fn server(refused: usize) -> (Aegis, Arc<AtomicUsize>) {
     let requests = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&requests);
     let query = move |body: String| async move {
         match counter.fetch_add(1, Ordering::Relaxed) < refused {
             true => Err(StatusCode::TOO_MANY_REQUESTS),
+            false if body.contains("UNION") => Err(StatusCode::FORBIDDEN),
             false if body.contains("missing") => Err(StatusCode::INTERNAL_SERVER_ERROR),
             false => Ok(json!({ "data": { "rows": execute(&body) } }).to_string()),
         }
@@ -53,21 +54,13 @@ async fn server(refused: usize) -> (Aegis, Arc<AtomicUsize>) {
 
 /// A table has two rows, unless its name says otherwise. `capped` has more than it returns.
 fn execute(query: &str) -> Vec<[usize; 1]> {
-    let rows = |(index, select): (usize, &str)| {
-        let is_past_end = select.contains("OFFSET") && !select.contains("OFFSET 0");
-        let count = match select.contains("empty") || is_past_end && !select.contains("capped") {
-            true => 0,
-            false if select.contains("large") => 100_000,
-            false => 2,
-        };
-        vec![[index]; count]
+    let is_past_end = query.contains("OFFSET") && !query.contains("OFFSET 0");
+    let count = match query.contains("empty") || is_past_end && !query.contains("capped") {
+        true => 0,
+        false if query.contains("large") => 100_000,
+        false => 2,
     };
-    query
-        .split("UNION ALL")
-        .enumerate()
-        .flat_map(rows)
-        .take(100_000)
-        .collect()
+    vec![[0]; count]
 }
 
 /// Creates files from their names, texts and times of modification.
@@ -173,11 +166,11 @@ fn compressed_database_is_unread_only_if_the_first_save_omits_it() {
 }
 
 #[tokio::test]
-async fn tables_share_one_query_unless_it_fails_or_is_truncated() {
+async fn table_takes_one_query_for_each_page() {
     for (table, count, queries) in [
-        ("empty", Some(0), 1),
-        ("missing", None, 3),
-        ("large", Some(100_000), 4),
+        ("empty", Some(0), 2),
+        ("missing", None, 2),
+        ("large", Some(100_000), 3),
     ] {
         let (aegis, requests) = server(0).await;
         let names = [table, "orders"].map(str::to_owned).into();
@@ -188,6 +181,16 @@ async fn tables_share_one_query_unless_it_fails_or_is_truncated() {
         assert_eq!((counts.get(table).copied(), counts["orders"]), (count, 2));
         assert_eq!(requests.load(Ordering::Relaxed), queries, "{table}");
     }
+}
+
+#[tokio::test]
+async fn live_rows_are_counted_without_a_union() {
+    let (aegis, requests) = server(0).await;
+    let counter = live_rows::RowCounter::new(&aegis, aegis.address());
+    let stored = items(&[("orders", 2), ("prices", 5), ("unused", 0)]);
+    let counts = Vec::from_iter(counter.count(&stored).await.into_values());
+    assert_eq!(counts, [Ok(2), Ok(2), Ok(0)]);
+    assert_eq!(requests.load(Ordering::Relaxed), 2);
 }
 
 #[tokio::test]
