@@ -29,6 +29,7 @@ pub mod aegis {
     pub use crate::adapter::aegis::shield::Shield;
     pub use crate::adapter::aegis::survey::Survey;
     pub use crate::adapter::aegis::survey::exit::{has_saved_since, model_files};
+    pub use crate::adapter::aegis::survey::sql_digest::sql_digest;
     pub use crate::adapter::aegis::vault::{
         Secrets, TRANSIT_KEYS, VAULT_MODEL, emptied_unix_ms, file_bytes, written_unix_ms,
     };

@@ -82,6 +82,12 @@ pub trait ClusterLink: Send + Sync + 'static {
         Box::pin(async { Some(false) })
     }
 
+    /// Asks a peer's daemon for the digest of its database's SQL files. Returns `None` if it has none, or
+    /// does not respond.
+    fn sql_digest_of(&self, _peer: &Peer) -> BoxFuture<'_, Option<Digest>> {
+        Box::pin(async { None })
+    }
+
     /// Returns the `host:port` of each database whose host an operator has marked down.
     fn marked_down_databases(&self) -> Vec<String> {
         Vec::new()

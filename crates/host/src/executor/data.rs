@@ -9,7 +9,7 @@
 //! The *start lock* removes the installed binary's execute permission. It keeps the process manager
 //! from starting the database before its files are ready.
 
-use aegis_updates_host_os::{run_blocking, start_lock, step_span};
+use aegis_updates_host_os::{Launch, run_blocking, start_lock, step_span};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::reasons::Objection;
 use aegis_updates_model::plans::data_policy::DataPolicy;
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Executor;
 use super::failures::process_failure;
-use crate::protection::reboot;
+use crate::protection::{peers, reboot};
 
 impl Executor {
     /// Fails with the reason for which this host would refuse an operator's drain, if that drain
@@ -32,6 +32,11 @@ impl Executor {
         Box::pin(reboot::check_stop(protector, &DataPolicy::default()))
             .await
             .map(drop)
+    }
+
+    /// Returns the digest of the SQL files of the database that runs with `launch`, for a peer.
+    pub async fn sql_digest(&self, launch: &Launch) -> Option<Digest> {
+        peers::own_sql_digest(&self.protector.as_ref()?.site, launch).await
     }
 
     /// Fails if the restore of a database backup needs consent that the plan lacks. The drain repeats

@@ -65,6 +65,8 @@ pub enum FileJob {
     HasSavedSince(u64),
     /// Describes the files of Aegis's models: when each was written, and whether it is torn.
     ModelFiles,
+    /// Digests the files of Aegis's SQL databases.
+    SqlDigest,
     /// Lists the files that no model explains.
     OtherFiles(Files),
     /// Fails unless this many copies fit on the disk.
@@ -155,7 +157,7 @@ impl FileJob {
     /// No job starts that kind of restore, so none appears after the check.
     pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
         match self {
-            Self::Survey | Self::HasSavedSince(_) | Self::ModelFiles => false,
+            Self::Survey | Self::HasSavedSince(_) | Self::ModelFiles | Self::SqlDigest => false,
             Self::List => match CopyStore::open(data_dir) {
                 Ok(store) => store.has_unfinished_restore(),
                 // A store that cannot be read may have such a restore.
@@ -194,6 +196,7 @@ impl FileJob {
                 json!(aegis::has_saved_since(*unix_ms, |path| data.inspect(path))?)
             }
             Self::ModelFiles => json!(aegis::model_files(&data)?),
+            Self::SqlDigest => json!(aegis::sql_digest(&data)?),
             Self::OtherFiles(files) => match (Scope::of(adapter), files) {
                 (None, _) => json!(OtherFiles::new()),
                 (Some(scope), Files::Live) => json!(scope.list(&data, true)?),

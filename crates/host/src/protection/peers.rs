@@ -8,6 +8,7 @@ use std::time::Duration;
 use aegis_updates_host_database::aegis::CommandLine;
 use aegis_updates_host_os::tcp::StateFlags;
 use aegis_updates_host_os::{Launch, is_computing, is_local_address, proc, run_blocking, tcp};
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::error::DataError;
 use futures_util::future::try_join_all;
 use tokio::net::{TcpStream, lookup_host};
@@ -16,6 +17,8 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::listener_start::POLL_INTERVAL;
 use super::site::Site;
 use super::state::State;
+use crate::helper::Job;
+use crate::helper::file_jobs::FileJob;
 use crate::helper::listener::ListenerSettings;
 
 /// How long Aegis pauses in total between its attempts to reach one peer, and a margin for the next.
@@ -109,6 +112,16 @@ pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
         true => !matches!(timeout(QUERY_TIMEOUT, accepts).await, Ok(Some(false))),
         false => accepts.await == Some(true),
     }
+}
+
+/// Returns the digest with which a peer proves that this database has sent it no write.
+pub(crate) async fn own_sql_digest(site: &Site, launch: &Launch) -> Option<Digest> {
+    site.adapter.as_aegis().ok()?;
+    let job = Job::Files(site.location_of(Some(launch))?, FileJob::SqlDigest);
+    let digest = site.helper.run::<Option<Digest>>(job).await;
+    digest
+        .inspect_err(|why| tracing::warn!(%why, "cannot read the SQL files for a peer"))
+        .ok()?
 }
 
 /// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.

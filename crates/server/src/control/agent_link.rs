@@ -35,10 +35,11 @@ use tokio::sync::watch;
 
 use super::member_service::MemberService;
 use super::peers::client;
-use super::peers::wire::{ChunkRequest, FORECAST, NO_PEERS, PermitRequest, SOURCES};
+use super::peers::wire::{ChunkRequest, FORECAST, NO_PEERS, PermitRequest, SOURCES, SQL_DIGEST};
 use super::service::{StatusService as _, WriteError};
 
 const SOURCES_TIMEOUT: Duration = Duration::from_millis(1_500);
+const SQL_DIGEST_TIMEOUT: Duration = Duration::from_secs(5);
 const FORECAST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Connects the agent of `node` to the member in the same daemon.
@@ -155,6 +156,23 @@ impl ClusterLink for AgentLink {
             );
             let forecast = request.await.ok().flatten()?;
             Some(!forecast.erases.is_empty())
+        })
+    }
+
+    fn sql_digest_of(&self, peer: &Peer) -> BoxFuture<'_, Option<Digest>> {
+        let replica = self.member_service.replica();
+        let name = peer.name.parse::<NodeName>().ok();
+        let member = name.and_then(|name| Some(replica.state().nodes.get(&name)?.member));
+        Box::pin(async move {
+            let peers = replica.member().peer_client();
+            let request = client::request::<(), Option<Digest>>(
+                &peers,
+                member?,
+                SQL_DIGEST,
+                &(),
+                SQL_DIGEST_TIMEOUT,
+            );
+            request.await.ok()?
         })
     }
 

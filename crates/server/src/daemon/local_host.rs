@@ -234,6 +234,14 @@ impl LocalHost for DaemonHost {
         })
     }
 
+    fn sql_digest(&self) -> BoxFuture<'_, Option<Digest>> {
+        Box::pin(async move {
+            let launch = self.forecaster()?.launch().await?;
+            let executor = self.executor.get()?.upgrade()?;
+            executor.sql_digest(&launch).await
+        })
+    }
+
     fn is_in_memory(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             match self.forecaster() {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use aegis_updates_api::member::Preview;
 use aegis_updates_api::preview::deduct_skipped_waits;
 use aegis_updates_cluster::state_machine::state::State;
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::NodeName;
 use aegis_updates_model::data::reasons::Objection;
 use aegis_updates_model::fleet::view::ClusterView;
@@ -107,6 +108,10 @@ impl MemberService {
 
     pub(crate) async fn has_no_peers(&self) -> bool {
         self.local_host.has_no_peers().await
+    }
+
+    pub(crate) async fn sql_digest(&self) -> Option<Digest> {
+        self.local_host.sql_digest().await
     }
 
     pub(super) async fn is_in_memory(&self) -> bool {

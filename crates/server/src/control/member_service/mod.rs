@@ -97,6 +97,11 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(false))
     }
 
+    /// Returns the digest of the database's SQL files, if they show all of its writes.
+    fn sql_digest(&self) -> BoxFuture<'_, Option<Digest>> {
+        Box::pin(ready(None))
+    }
+
     /// Returns whether the database is known to run without a data directory.
     fn is_in_memory(&self) -> BoxFuture<'_, bool> {
         Box::pin(ready(false))

@@ -109,6 +109,7 @@ async fn dispatch(
         wire::DATA_CAUTIONS => handle(&body, async |()| service.data_cautions().await).await,
         wire::FORECAST => handle(&body, async |()| service.forecast().await).await,
         wire::NO_PEERS => handle(&body, async |()| service.has_no_peers().await).await,
+        wire::SQL_DIGEST => handle(&body, async |()| service.sql_digest().await).await,
         wire::STRANDS_WRITES => handle(&body, async |()| service.strands_writes().await).await,
         wire::DRAIN_CHECK => handle(&body, async |()| service.check_drain().await).await,
         wire::SOURCES => handle(&body, |aliases| service.sources_towards(from, aliases)).await,

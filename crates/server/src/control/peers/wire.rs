@@ -45,6 +45,8 @@ pub(crate) const FORECAST: &str = "/peer/forecast";
 pub(crate) const SOURCES: &str = "/peer/sources";
 /// Returns whether the receiver's database is known to replicate to no peer.
 pub(crate) const NO_PEERS: &str = "/peer/no-peers";
+/// Returns the digest of the SQL files of the receiver's database.
+pub(crate) const SQL_DIGEST: &str = "/peer/sql-digest";
 /// Returns `Forecast::strands_writes`, which also applies to a drain.
 pub(crate) const STRANDS_WRITES: &str = "/peer/strands-writes";
 /// Returns why the receiver's host would refuse a drain.

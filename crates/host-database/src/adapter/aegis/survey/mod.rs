@@ -7,6 +7,7 @@ pub(crate) mod exit;
 pub(crate) mod model_files;
 pub(super) mod series;
 pub(super) mod settled;
+pub(crate) mod sql_digest;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
