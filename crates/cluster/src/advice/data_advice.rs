@@ -112,6 +112,10 @@ pub(super) fn lost_wait(state: &State, view: &ClusterView, node: &Node) -> Optio
     };
     let losses = Vec::from_iter(certain.iter().chain(&possible).map(ToString::to_string));
     let mut detail = format!("{name} {verb} data: {}", losses.join("; "));
+    let gaps = sample(view, name).map(|it| &it.remarks.data.table_gaps);
+    if let Some(gaps) = gaps.filter(|it| !it.is_empty()) {
+        detail += &format!("; {gaps}");
+    }
     // More crashes have a wait of their own.
     if sample(view, name).is_some_and(|it| it.remarks.recent_crashes == 1) {
         detail += "; its database has crashed once in the last hour";

@@ -29,6 +29,7 @@ pub mod reasons;
 pub mod shut_out;
 mod start;
 pub mod status;
+pub mod table_gaps;
 pub mod task;
 pub mod timing;
 pub mod trial;

@@ -7,6 +7,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::table_gaps::TableGaps;
 use crate::base::copy_id::CopyId;
 use crate::base::digest::Digest;
 use crate::plans::data_policy::REPLICATED_WRITES;
@@ -28,6 +29,9 @@ pub struct DataStatus {
     pub rollback_needs_login: Option<bool>,
     /// The losses that the host has found, and the cluster has not recorded yet.
     pub pending_losses: Vec<LostData>,
+    /// The tables behind the node's loss of replicated writes, as they were when the host found it.
+    #[serde(skip_serializing_if = "TableGaps::is_empty")]
+    pub table_gaps: TableGaps,
     /// For each model that a crash has damaged, the copy that holds its earlier records.
     pub restorable: BTreeMap<String, CopyId>,
     /// The data that a binary which was installed outside a plan cannot read.
@@ -45,6 +49,7 @@ impl DataStatus {
     /// Whether there is no open problem that a rollback could repair. What remains after a loss is none.
     pub fn is_clear(&self) -> bool {
         let clear = Self {
+            table_gaps: self.table_gaps.clone(),
             restorable: self.restorable.clone(),
             examined_binaries: self.examined_binaries.clone(),
             lists_lost_secrets: self.lists_lost_secrets,

@@ -1,0 +1,49 @@
+//! The tables in which a node has differed from its peers since an outage.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::status::{LossCause, LostData};
+use crate::plans::data_policy::REPLICATED_WRITES;
+
+/// How many tables a message names.
+const NAMED_MAX: usize = 5;
+
+/// The node's rows minus its peers', by table. Missed inserts make it negative, and missed deletes positive.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TableGaps(pub BTreeMap<String, i64>);
+
+impl TableGaps {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn lacks_rows(&self) -> bool {
+        self.0.values().any(|rows| *rows < 0)
+    }
+
+    /// Returns the loss to report, which counts each row as one write.
+    pub fn loss(&self) -> LostData {
+        let rows = self.0.values().map(|rows| rows.unsigned_abs()).sum();
+        LostData::new(REPLICATED_WRITES, Some(rows), LossCause::Interrupted)
+    }
+}
+
+impl fmt::Display for TableGaps {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let describe = |(table, rows): (&String, &i64)| {
+            let direction = if *rows < 0 { "fewer" } else { "more" };
+            let count = rows.unsigned_abs();
+            let noun = if count == 1 { "row" } else { "rows" };
+            format!("table {table} has {count} {direction} {noun} than on the peers")
+        };
+        let mut parts = Vec::from_iter(self.0.iter().take(NAMED_MAX).map(describe));
+        if self.0.len() > NAMED_MAX {
+            parts.push(format!("{} tables differ in all", self.0.len()));
+        }
+        f.write_str(&parts.join("; "))
+    }
+}
