@@ -133,17 +133,23 @@ async fn run(
             Ok(Exit::StillRunning)
         }
         outcome = follow(session, id, printer) => {
-            let plan_response = outcome?;
-            let exit = Exit::of_outcome(plan_response.plan.outcome, expected);
+            let mut plan_response = outcome?;
             let is_table = !json_events && session.globals.output == Format::Table;
             if is_table && findings::awaits_review(&plan_response.plan) {
                 findings::print_pause(&plan_response.plan);
-                return Ok(exit);
+                return Ok(Exit::of_outcome(plan_response.plan.outcome, expected));
             }
             let (summary, ()) = tokio::join!(
                 settled_summary(session, &plan_response.plan, deadline),
                 saved_lists::await_restored(session, &plan_response.plan),
             );
+            // Meanwhile, a host may have found a loss, or withdrawn one that was pending.
+            if may_change_losses(&plan_response.plan)
+                && let Ok(settled) = session.client.plan(id).await
+            {
+                plan_response = settled;
+            }
+            let exit = Exit::of_outcome(plan_response.plan.outcome, expected);
             super::excerpts::print_for_plan(session, &plan_response.plan).await;
             if !is_table {
                 findings::note_pause(&plan_response.plan);
@@ -168,6 +174,11 @@ async fn run(
             Ok(Exit::StillRunning)
         }
     }
+}
+
+/// Whether the plan has ended, and its hosts may not have reached their verdict on its losses.
+fn may_change_losses(plan: &Plan) -> bool {
+    receipt::is_ended_drain(plan) || plan.ended_at.is_some() && !plan.losses.is_empty()
 }
 
 /// Prints progress until the plan ends or needs an operator, and returns the plan's state at that
