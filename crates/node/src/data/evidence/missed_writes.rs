@@ -1,0 +1,161 @@
+//! Decides whether a node missed replicated writes in an outage that no listener covered during a plan.
+//!
+//! Such an outage is a possible loss until it is proven harmless. Equal row counts are no proof, because
+//! an `UPDATE` changes none. The proof is that every peer's SQL files have the digest that they had
+//! before the outage, so no peer has had a write to send.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_model::base::digest::Digest;
+use aegis_updates_model::data::table_gaps::TableGaps;
+use serde::{Deserialize, Serialize};
+
+/// How long a report waits for the database to return.
+const RETURN_TIMEOUT_MS: u64 = 120_000;
+/// How long it then waits for the peers. After a boot, the network may come up after the database.
+const PEERS_TIMEOUT_MS: u64 = 20_000;
+
+/// The digest of each peer's SQL files. A peer that has not provided one has no entry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SqlDigests(pub BTreeMap<String, Digest>);
+
+/// What the digests show about the peers' SQL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PeersSql {
+    Unchanged,
+    /// A peer's digest has changed, or none is known from before the outage.
+    MayHaveChanged,
+    /// A peer has yet to provide its present digest.
+    Unknown,
+}
+
+impl SqlDigests {
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Compares these digests from before an outage with the present ones.
+    pub fn compare(&self, present: &Self, peers: &[String]) -> PeersSql {
+        let mut result = match peers.is_empty() {
+            true => PeersSql::MayHaveChanged,
+            false => PeersSql::Unchanged,
+        };
+        for peer in peers {
+            match (self.0.get(peer), present.0.get(peer)) {
+                (Some(before), Some(after)) if before == after => {}
+                (Some(_), None) => result = PeersSql::Unknown,
+                _ => return PeersSql::MayHaveChanged,
+            }
+        }
+        result
+    }
+}
+
+/// What a host has read from the peers after the outage.
+#[derive(Debug, Clone)]
+pub struct Evidence {
+    pub peers: PeersSql,
+    /// The gaps in the tables that were level before.
+    pub gaps: TableGaps,
+    /// Every table could be compared with every peer's.
+    pub is_compared: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Verdict {
+    NothingMissed,
+    PossibleLoss,
+    Gaps(TableGaps),
+}
+
+/// Returns the verdict while the outage lasts, or `None` to wait for its end.
+pub fn judge_ongoing(waited_ms: u64) -> Option<Verdict> {
+    (waited_ms >= RETURN_TIMEOUT_MS).then_some(Verdict::PossibleLoss)
+}
+
+/// Returns the verdict on an outage that ended `waited_ms` ago, or `None` to ask the peers again.
+pub fn judge_ended(evidence: Evidence, waited_ms: u64) -> Option<Verdict> {
+    let Evidence { peers, gaps, .. } = evidence;
+    match peers {
+        // A power cut can also lose writes that had arrived before the outage.
+        _ if gaps.lacks_rows() => Some(Verdict::Gaps(gaps)),
+        // No peer has deleted a row, so any extra rows are this node's own.
+        PeersSql::Unchanged => Some(Verdict::NothingMissed),
+        PeersSql::MayHaveChanged if evidence.is_compared => Some(unproven(gaps)),
+        _ if waited_ms >= PEERS_TIMEOUT_MS => Some(unproven(gaps)),
+        PeersSql::MayHaveChanged | PeersSql::Unknown => None,
+    }
+}
+
+fn unproven(gaps: TableGaps) -> Verdict {
+    match gaps.is_empty() {
+        true => Verdict::PossibleLoss,
+        false => Verdict::Gaps(gaps),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Each letter is the content of a peer's files, and `?` is no digest.
+    fn digests(letters: &str) -> SqlDigests {
+        let known = letters.bytes().enumerate().filter(|(_, it)| *it != b'?');
+        let entries = known.map(|(peer, letter)| (peer.to_string(), Digest::of(&[letter])));
+        SqlDigests(entries.collect())
+    }
+
+    #[test]
+    fn only_equal_digests_of_every_peer_are_proof() {
+        for (before, after, expected) in [
+            ("ab", "ab", PeersSql::Unchanged),
+            ("ab", "ac", PeersSql::MayHaveChanged),
+            ("ab", "?c", PeersSql::MayHaveChanged),
+            ("a?", "ab", PeersSql::MayHaveChanged),
+            ("a?", "a?", PeersSql::MayHaveChanged),
+            ("", "", PeersSql::MayHaveChanged),
+            ("ab", "?b", PeersSql::Unknown),
+        ] {
+            let peers = Vec::from_iter((0..before.len()).map(|it| it.to_string()));
+            let found = digests(before).compare(&digests(after), &peers);
+            assert_eq!(found, expected, "{before} {after}");
+        }
+    }
+
+    #[test]
+    fn loss_is_withdrawn_only_with_proof_and_without_missing_rows() {
+        use PeersSql::{MayHaveChanged, Unchanged, Unknown};
+        use Verdict::{Gaps, NothingMissed, PossibleLoss};
+
+        let gap = |rows: i64| TableGaps([("t".to_owned(), rows)].into());
+        let level = TableGaps::default;
+        let late = PEERS_TIMEOUT_MS;
+        for (peers, gaps, is_compared, waited_ms, expected) in [
+            (Unchanged, level(), true, 0, Some(NothingMissed)),
+            (Unchanged, gap(2), true, 0, Some(NothingMissed)),
+            (Unchanged, gap(-2), true, 0, Some(Gaps(gap(-2)))),
+            (MayHaveChanged, level(), true, 0, Some(PossibleLoss)),
+            (MayHaveChanged, gap(2), true, 0, Some(Gaps(gap(2)))),
+            (MayHaveChanged, level(), false, 0, None),
+            (MayHaveChanged, level(), false, late, Some(PossibleLoss)),
+            (Unknown, gap(-2), true, 0, Some(Gaps(gap(-2)))),
+            (Unknown, level(), true, 0, None),
+            (Unknown, level(), true, late, Some(PossibleLoss)),
+        ] {
+            let evidence = Evidence {
+                peers,
+                gaps,
+                is_compared,
+            };
+            let verdict = judge_ended(evidence.clone(), waited_ms);
+            assert_eq!(verdict, expected, "{evidence:?} {waited_ms}");
+        }
+    }
+
+    #[test]
+    fn database_that_stays_down_is_a_possible_loss() {
+        assert_eq!(judge_ongoing(RETURN_TIMEOUT_MS - 1), None);
+        let verdict = judge_ongoing(RETURN_TIMEOUT_MS);
+        assert_eq!(verdict, Some(Verdict::PossibleLoss));
+    }
+}
