@@ -2,7 +2,7 @@
 //!
 //! The listener is on standby for the whole drain, so it treats that stop like a crash in a soak: it stores
 //! the peers' writes while the port is closed, and replays them once the database is healthy. The watch
-//! reports any outage without that listener, such as a reboot.
+//! finds any outage without that listener, such as a reboot, and `review` judges it.
 //!
 //! Unlike a plan's restart, a drain can end while its database is down. Nothing would notice the writes
 //! that the node misses from then on, so the end of the watch reports them.
@@ -32,12 +32,18 @@ impl Standby {
             return Ok(false);
         };
         self.start(&state, &settings).await?;
+        let digests = self.read_digests_for_drain().await;
         let mut record = self.lock_record().await?;
+        record.observe().await;
+        if record.review.is_none() && record.is_up_to_date() {
+            record.peer_digests.0.extend(digests.0);
+        }
         record.note(self.unmeasured_peers().into_iter().map(Note::Unmeasured));
         record.save().await.map(|()| true)
     }
 
-    /// Waits until the writes of a drain are delivered, and collects their report.
+    /// Waits until the writes of a drain are delivered, and collects their report. After an outage, it also
+    /// waits for the verdict, so that the node does not return to rotation first.
     pub(in crate::protection) async fn finish_drain(
         &self,
         timeout: Duration,
@@ -59,7 +65,10 @@ impl Standby {
             Control::is_finished,
         )
         .await?;
-        self.lock_record().await?.collect_report().await
+        self.lock_record().await?.collect_report().await?;
+        // A review that takes longer still shows as a pending loss.
+        let verdict = tokio::time::timeout(timeout, self.verdict()).await;
+        verdict.unwrap_or(Ok(()))
     }
 }
 

@@ -8,6 +8,7 @@
 //! | The listener has finished a replay | The notes and losses of its report are added | `collect_report`, if there is a loss |
 //! | New notes only describe an outage, and no node replicates | They are withdrawn | Nothing: they were not saved yet |
 //! | Every peer shared an outage | `reboots` withdraws its note and loss | The same pass |
+//! | No peer's SQL changed in an outage, or tables have gaps after it | `review` withdraws its loss, or gives it a count | The same pass |
 //! | A loss has reached the ledger | It is removed | `confirm_losses_reported` |
 //!
 //! Each pass of `watch_replication` saves whatever is still unsaved.
@@ -17,11 +18,12 @@ use aegis_updates_host_os::{MutexExt as _, run_blocking, since_boot_ms, tcp, uni
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_node::data::outage::Outage;
-use aegis_updates_node::data::replication::{Note, Receivers, Report, Sample};
+use aegis_updates_node::data::replication::{Note, Receivers, Report, Sample, possible_loss};
 use aegis_updates_node::host_machine::HealthProbe;
 
 use super::Standby;
 use super::record::RecordGuard;
+use super::review::Review;
 use super::sources::is_unreplicated;
 use crate::helper::listener::ListenerSettings;
 
@@ -71,7 +73,7 @@ impl Standby {
 
 impl RecordGuard<'_> {
     /// Returns the listener's settings, if the node is watched and peers replicate to it.
-    fn listener_with_peers(&self) -> Option<&ListenerSettings> {
+    pub(super) fn listener_with_peers(&self) -> Option<&ListenerSettings> {
         let listener = &self.coverage.as_ref()?.listener;
         (!listener.peers.is_empty()).then_some(listener)
     }
@@ -101,7 +103,11 @@ impl RecordGuard<'_> {
         let (now, had_loss) = (unix_ms(), !self.unreported.is_empty());
         let is_down = note == Some(Note::Down);
         let last_sample = self.cache.sample_unix_ms.replace(now);
+        let had_possible_loss = self.unreported.contains(&possible_loss());
         self.note_unless_unreplicated(Vec::from_iter(note)).await;
+        if is_down && !had_possible_loss && self.unreported.contains(&possible_loss()) {
+            self.open_review();
+        }
         if is_down && !had_loss && !self.unreported.is_empty() {
             let outage = last_sample.map(|last| Outage::found(now, last));
             self.outage = self.plan.zip(outage);
@@ -136,12 +142,28 @@ impl RecordGuard<'_> {
             findings.push((&note).into());
             findings.truncate(NOTES_MAX);
             self.replace_findings(findings);
-            let loss = note.loss(self.accepts_loss);
-            if loss.is_some() && note != Note::Down {
-                self.outage = None;
+            if let Some(loss) = note.loss(self.accepts_loss) {
+                self.add_loss(&note, loss);
             }
-            let loss = loss.filter(|it| it.records.is_some() || !self.unreported.contains(it));
-            self.unreported.extend(loss);
+        }
+    }
+
+    fn add_loss(&mut self, note: &Note, loss: LostData) {
+        if *note != Note::Down {
+            self.outage = None;
+        }
+        match note {
+            Note::Down => {}
+            // The outage under review has killed the listener, and its loss is recorded already.
+            Note::Interrupted if self.review.is_some() => return,
+            // The peers' digests say nothing about another cause.
+            _ if self.is_review_open() => self.review = Some(Review::Closed),
+            _ => {}
+        }
+        // They describe an earlier loss.
+        self.standby.table_gaps.locked().0.clear();
+        if loss.records.is_some() || !self.unreported.contains(&loss) {
+            self.unreported.push(loss);
         }
     }
 

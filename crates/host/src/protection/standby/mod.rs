@@ -17,7 +17,7 @@
 //! | Listener | `is_idle` | Plan | Action |
 //! |---|---|---|---|
 //! | Is running | Any | Any | Keep watching |
-//! | Has exited, or never ran | Yes | None | End the watch, unless a step or a restart is in progress |
+//! | Has exited, or never ran | Yes | None | End the watch, unless a step, a restart or a review is in progress |
 //! | Has exited | No | Any | Start it again |
 //! | Has exited | Yes | Wants a listener | Start it again |
 //! | Otherwise | | | Keep watching |
@@ -27,12 +27,14 @@
 //!
 //! This module never kills a listener or deletes a stored write. It only tells the listener that it
 //! may exit after its replay, and keeps its settings until then. `losses` records the writes that
-//! may have been missed, and `record` keeps those losses after the watch has ended.
+//! may have been missed, `review` checks an outage against the peers before it is reported, and `record`
+//! keeps the losses after the watch has ended.
 
 mod drain;
 mod losses;
 mod reboots;
 pub(crate) mod record;
+mod review;
 pub(crate) mod sources;
 
 use std::collections::BTreeSet;
@@ -44,6 +46,7 @@ use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::table_gaps::TableGaps;
 use aegis_updates_node::data::replication::{ActivePlan, Note};
 use aegis_updates_node::data::row_gaps::RowGaps;
 use futures_util::future::join_all;
@@ -72,6 +75,8 @@ pub struct Standby {
     record: tokio::sync::Mutex<Cache>,
     /// The record's unreported losses, readable without its lock.
     pending_losses: Mutex<Vec<LostData>>,
+    /// The tables behind the latest loss, if they are known.
+    pub(super) table_gaps: Mutex<TableGaps>,
     /// How long the latest health probe waited, if it got no response.
     unanswered_ms: Mutex<Option<u64>>,
     sources: Mutex<Sources>,
@@ -139,6 +144,7 @@ impl Standby {
             state_file,
             record: tokio::sync::Mutex::default(),
             pending_losses: Mutex::default(),
+            table_gaps: Mutex::default(),
             unanswered_ms: Mutex::default(),
             sources: Mutex::default(),
         }
@@ -256,13 +262,12 @@ impl Standby {
         // - Samples continue while the watch lasts, because the plan may still be active.
         // - `maintain` assumes no plan, so that a removed node does not keep its listener.
         // - Reports wait, because one could pause a plan that `defers_reports`.
-        let (plan, is_known) = (
-            self.site.link.active_plan(),
-            self.site.link.applied().is_some(),
-        );
+        let plan = self.site.link.active_plan();
+        let is_known = self.site.link.applied().is_some();
         record.observe_until_over(is_known && plan.is_none()).await;
-        Box::pin(record.review_outage()).await;
-        let is_under_review = record.is_outage_under_review();
+        Box::pin(record.review_shared_reboot()).await;
+        let reviewed = Box::pin(record.advance_review()).await;
+        let is_under_review = record.is_review_open() || record.awaits_shared_reboot();
         let maintained = record.maintain(plan).await;
         let saved = record.save().await;
         let may_report = is_known && plan.is_none_or(|plan| !plan.defers_reports);
@@ -270,7 +275,7 @@ impl Standby {
             // A failure, such as a full disk, must not hide a loss. The next pass tries again.
             return Ok(record.unreported.clone());
         }
-        maintained.and(saved).map(|()| Vec::new())
+        reviewed.and(maintained).and(saved).map(|()| Vec::new())
     }
 
     /// Returns once this host's replica has no active plan for the node.
@@ -398,7 +403,7 @@ impl RecordGuard<'_> {
         }
         let is_over = self.coverage.is_some() && has_plan_ended && self.is_idle();
         self.observe().await;
-        if self.awaits_start() {
+        if self.awaits_start() || self.is_review_open() {
             return;
         }
         if is_over && self.is_left_down() {
@@ -441,6 +446,7 @@ impl RecordGuard<'_> {
         }
         let last_start = self.cache.listener_respawned_at;
         match next_action(&listener, is_idle, is_wanted) {
+            Action::EndWatch if self.is_review_open() => {}
             Action::EndWatch => {
                 // Waiting for the state while the record is locked could deadlock.
                 if let Some(state) = self.standby.state_file.try_lock().await?

@@ -3,7 +3,6 @@
 
 use aegis_updates_host_os::{ProcessIdentity, is_local_address, proc, run_blocking, unix_ms};
 use aegis_updates_node::data::outage::SharedReboot;
-use aegis_updates_node::data::replication::Note;
 
 use super::record::RecordGuard;
 use crate::protection::peers::resolve_one;
@@ -33,13 +32,13 @@ async fn server_started_unix_ms(port: u16) -> Option<Option<u64>> {
 
 impl RecordGuard<'_> {
     /// Whether the outage may yet be withdrawn, so that its report should wait.
-    pub(super) fn is_outage_under_review(&self) -> bool {
+    pub(super) fn awaits_shared_reboot(&self) -> bool {
         let is_settling = |(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS;
         self.outage.is_some() && self.last_reboot().is_some_and(is_settling)
     }
 
     /// Withdraws the outage once it has ended, if every peer was down during it.
-    pub(super) async fn review_outage(&mut self) {
+    pub(super) async fn review_shared_reboot(&mut self) {
         let Some((_, outage)) = self.outage else {
             return;
         };
@@ -52,12 +51,7 @@ impl RecordGuard<'_> {
             return;
         }
         tracing::info!("every peer was down during the outage too");
-        let mut findings = self.findings();
-        findings.retain(|it| *it != (&Note::Down).into());
-        self.replace_findings(findings);
-        let loss = Note::Down.loss(false);
-        self.unreported.retain(|it| Some(it) != loss.as_ref());
-        self.outage = None;
+        self.withdraw_outage();
     }
 
     /// Returns the times of an earlier daemon's last sample, and of a boot since then.

@@ -16,6 +16,7 @@ use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::status::LostData;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
+use aegis_updates_node::data::missed_writes::SqlDigests;
 use aegis_updates_node::data::outage::Outage;
 use aegis_updates_node::data::replication::{Note, Report, Watch};
 use serde::{Deserialize, Serialize};
@@ -23,6 +24,7 @@ use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 
 use super::Standby;
+use super::review::{Review, Waits};
 use crate::protection::launcher::Helper;
 use crate::protection::site::Site;
 use crate::protection::state::{Coverage, State};
@@ -64,6 +66,12 @@ pub(crate) struct Record {
     /// The first outage behind an unreported loss, and its plan, as long as nothing else has caused one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) outage: Option<(PlanId, Outage)>,
+    /// The digests of the peers' SQL at a time when the node had all of their writes.
+    #[serde(skip_serializing_if = "SqlDigests::is_empty")]
+    pub(super) peer_digests: SqlDigests,
+    /// Set from an outage until it is over and judged.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) review: Option<Review>,
 }
 
 /// Returns the possible losses in the record on disk, for a caller that runs no `Standby`.
@@ -108,6 +116,7 @@ pub(crate) struct Cache {
     /// It is not stored, because after a crash a stale value would hide the next report's losses. A daemon
     /// that is killed before it clears a report therefore counts that report again.
     pub(super) collected: Report,
+    pub(super) waits: Waits,
 }
 
 /// Exclusive access to the record. Dropping it publishes the unreported losses, but does not save.
@@ -179,6 +188,7 @@ impl RecordGuard<'_> {
         let ended = std::mem::take(&mut self.cache.record);
         self.unreported = ended.unreported;
         self.outage = ended.outage;
+        self.cache.waits = Waits::default();
     }
 
     /// Writes the record if it has changed. An empty record has no file.

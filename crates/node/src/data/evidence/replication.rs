@@ -2,10 +2,10 @@
 //!
 //! Aegis sends each write three times and never again. The host's listener stores the writes that
 //! arrive while the database's port is closed, and its `Report` has the outcome. `Watch` finds the
-//! outages that no listener covered. Row counts do not show a missed update, and Aegis never
-//! replicates some writes, so a difference in them is only a `Note`.
+//! outages that no listener covered. `missed_writes` then decides whether such an outage was harmless.
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
+use aegis_updates_model::data::table_gaps::TableGaps;
 use aegis_updates_model::data::{CLIENT_WAIT, LossCause, LostData};
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_model::plans::findings::{FindingKind, NodeFinding};
@@ -212,6 +212,9 @@ pub enum Note {
     Hung { for_ms: u64 },
     #[error("{0}")]
     Rows(RowFinding),
+    /// The caller records the loss, in place of the outage's possible one.
+    #[error("after the outage, {0}")]
+    Gaps(TableGaps),
 }
 
 impl From<&Note> for NodeFinding {
@@ -232,7 +235,11 @@ impl Note {
     /// Returns the loss to report for this finding, if any.
     pub fn loss(&self, is_accepted: bool) -> Option<LostData> {
         let (records, cause) = match self {
-            Self::ClientsRefused | Self::ClientsHeld { .. } | Self::Replayed(_) | Self::Rows(_) => {
+            Self::ClientsRefused
+            | Self::ClientsHeld { .. }
+            | Self::Replayed(_)
+            | Self::Rows(_)
+            | Self::Gaps(_) => {
                 return None;
             }
             // A peer sends only statements that it has applied. The listener's acknowledgement ended
@@ -253,6 +260,11 @@ impl Note {
         };
         (!is_accepted).then(|| LostData::new(REPLICATED_WRITES, records, cause))
     }
+}
+
+/// Returns the loss of a period in which an unknown number of writes may have been missed.
+pub fn possible_loss() -> LostData {
+    LostData::new(REPLICATED_WRITES, None, LossCause::Interrupted)
 }
 
 /// Whether a loss must pause the plan at once, because it is certain and the next node's restart

@@ -1,12 +1,14 @@
 //! Compares the tables of this node with those of its peers.
 //!
 //! Row counts do not show a missed update, and Aegis never replicates some writes, so a difference
-//! is never a loss. A plan's summary and `doctor` only report it.
+//! alone is no loss. A plan's summary and `doctor` only report it. It is evidence of a loss only in a
+//! table that was level before an outage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::table_gaps::TableGaps;
 use serde::{Deserialize, Serialize};
 
 /// A node's live rows by table.
@@ -123,6 +125,24 @@ impl Comparison {
         RowGaps(compared.collect())
     }
 
+    /// Whether every table was compared with every peer's, and each difference was steady.
+    pub fn is_complete(&self) -> bool {
+        self.findings().iter().all(RowFinding::is_gap)
+    }
+
+    /// Returns the gaps to all peers in the tables that were level in `known`. A peer is left out unless
+    /// it was compared both then and now.
+    pub fn gaps_in_level_tables(&self, known: &RowGaps) -> TableGaps {
+        let present = self.gaps();
+        let by_peer = present.0.iter().filter_map(|(peer, gaps)| {
+            let earlier = known.0.get(peer)?;
+            let mut gaps = gaps.clone();
+            gaps.retain(|table, _| !earlier.contains_key(table));
+            Some(gaps)
+        });
+        shared_gaps(&Vec::from_iter(by_peer))
+    }
+
     /// Returns nothing only if every table was compared with every peer, and is equal. Gaps come first.
     pub fn findings(&self) -> Vec<RowFinding> {
         let mut findings = Vec::new();
@@ -142,6 +162,25 @@ impl Comparison {
         findings.sort_by_key(|it| !it.is_gap());
         findings
     }
+}
+
+/// Returns the part of each table's gap that all peers share.
+///
+/// A write that this node has missed has reached every peer. A gap to only some of them comes from a
+/// write that Aegis does not replicate, or that another node has missed.
+pub(super) fn shared_gaps(by_peer: &[BTreeMap<String, i64>]) -> TableGaps {
+    let shared = |table: &String| {
+        let gaps = by_peer.iter().map(|it| it.get(table).copied().unwrap_or(0));
+        let rows = gaps.reduce(overlap).filter(|rows| *rows != 0)?;
+        Some((table.clone(), rows))
+    };
+    let tables = by_peer.iter().flat_map(BTreeMap::keys);
+    TableGaps(tables.filter_map(shared).collect())
+}
+
+/// Returns the smaller of two gaps in the same direction, and otherwise zero.
+pub(super) fn overlap(first: i64, second: i64) -> i64 {
+    second.clamp(first.min(0), first.max(0))
 }
 
 /// A lasting difference from a peer, or a comparison that could not be completed.
@@ -237,6 +276,31 @@ mod tests {
             let found = compare(readings, &compare(before, &RowGaps::default()).gaps());
             assert_eq!(describe(&found), expected, "{before}, {readings}");
             assert!(found.findings().iter().all(RowFinding::is_gap));
+        }
+    }
+
+    #[test]
+    fn gap_counts_only_in_a_level_table_and_towards_every_peer() {
+        // Each reading is this node's symbol, followed by those of two peers.
+        let read = |reading: &str, known: &RowGaps| {
+            let mut nodes = reading.chars().map(tables);
+            let local = nodes.next().unwrap();
+            let names = ["n2", "n3"].map(str::to_owned);
+            Comparison::between(&local, names.into_iter().zip(nodes), known)
+        };
+        for (before, after, expected) in [
+            ("555", "578", Some(-2)),
+            ("555", "533", Some(2)),
+            ("555", "57!", Some(-2)),
+            ("555", "575", None),
+            ("555", "573", None),
+            ("555", "5!!", None),
+            ("355", "388", None),
+            ("!55", "588", None),
+        ] {
+            let known = read(before, &RowGaps::default()).gaps();
+            let gaps = read(after, &known).gaps_in_level_tables(&known);
+            assert_eq!(gaps.0.get("t").copied(), expected, "{before} {after}");
         }
     }
 
