@@ -321,6 +321,9 @@ impl Protector {
         let mut status = state.map(|it| it.records.status()).unwrap_or_default();
         status.examined_binaries = examined.filter(|_| self.site.adapter.surveys_files());
         status.pending_losses.extend(self.standby.pending_losses());
+        if self.has_lost_writes() {
+            status.table_gaps = self.standby.table_gaps.locked().clone();
+        }
         self.secrets.add_status(&mut status);
         status
     }
