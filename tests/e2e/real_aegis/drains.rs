@@ -22,16 +22,16 @@ async fn drained_node_gets_its_replicated_writes_or_reports_them() {
     drain_over_http_needs_consent(&aegis).await;
 }
 
-async fn run(aegis: &AegisCluster, line: &str) -> Output {
+pub(super) async fn run(aegis: &AegisCluster, line: &str) -> Output {
     run_cli(&aegis.cluster, "n1", &Vec::from_iter(line.split(' '))).await
 }
 
-async fn drain(aegis: &AegisCluster) {
+pub(super) async fn drain(aegis: &AegisCluster) {
     let line = "--yes node drain n2 --reason backup --wait --drain-grace 0s --ready-settle 0s";
     assert_output(&run(aegis, line).await, 0, &["n2 is drained"]);
 }
 
-async fn losses(aegis: &AegisCluster) -> Vec<Value> {
+pub(super) async fn losses(aegis: &AegisCluster) -> Vec<Value> {
     let status = run(aegis, "status -o json").await;
     // There is no document while the cluster elects a leader.
     let status: Value = serde_json::from_slice(&status.stdout).unwrap_or_default();
@@ -43,7 +43,7 @@ async fn losses(aegis: &AegisCluster) -> Vec<Value> {
 }
 
 /// Stops the database of n2, which its supervisor then starts again. Returns once it has exited.
-async fn stop_database(aegis: &AegisCluster) {
+pub(super) async fn stop_database(aegis: &AegisCluster) {
     let directory = aegis.cluster.hosts[1].database_dir();
     let pid = wait_for(WAIT_TIMEOUT, "the database runs", async || {
         database(&directory)
@@ -54,7 +54,7 @@ async fn stop_database(aegis: &AegisCluster) {
     wait_until(WAIT_TIMEOUT, "the database exits", has_exited).await;
 }
 
-async fn await_database(aegis: &AegisCluster) {
+pub(super) async fn await_database(aegis: &AegisCluster) {
     let is_back = async || aegis.nodes[1].get("tables").await.is_ok();
     wait_until(WAIT_TIMEOUT, "the database is back", is_back).await;
 }
@@ -98,6 +98,8 @@ async fn outage_without_a_listener_is_reported(aegis: &mut AegisCluster) {
     }
     stop_database(aegis).await;
     await_database(aegis).await;
+    // The host cannot tell that this write came after the outage.
+    aegis.nodes[0].write(Model::Sql, 2000).await.unwrap();
     aegis.cluster.start_daemon("n2").unwrap();
 
     let loss = wait_for(WAIT_TIMEOUT, "the loss is reported", async || {
@@ -106,13 +108,7 @@ async fn outage_without_a_listener_is_reported(aegis: &mut AegisCluster) {
     .await;
     assert!(loss.to_string().contains("replicated writes"), "{loss}");
     assert_output(&run(aegis, "node acknowledge-loss n2").await, 0, &[]);
-    let undrained = run(aegis, "node undrain n2").await;
-    // A loss that is acknowledged before the host has seen the outage end is reported again.
-    let is_repeated = String::from_utf8_lossy(&undrained.stderr).contains("loss of data");
-    assert_output(&undrained, if is_repeated { 13 } else { 0 }, &[]);
-    if is_repeated {
-        assert_output(&run(aegis, "node acknowledge-loss n2").await, 0, &[]);
-    }
+    assert_output(&run(aegis, "node undrain n2").await, 0, &[]);
 }
 
 async fn drain_over_http_needs_consent(aegis: &AegisCluster) {

@@ -14,6 +14,7 @@ mod moved_clients;
 mod no_balancer;
 mod node;
 pub mod one_host;
+mod outages;
 mod package_upgrade;
 mod packaged;
 mod rehearsal;

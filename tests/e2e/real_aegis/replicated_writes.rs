@@ -57,6 +57,9 @@ async fn crash_during_the_soak_loses_nothing_and_unprotected_outage_is_reported(
         aegis.nodes[bystander].get("tables").await.is_ok()
     })
     .await;
+    // Without a write, the bystander could prove that it has missed nothing.
+    aegis.nodes[writer].write(Model::Sql, 999).await.unwrap();
+    aegis.written.entry(Model::Sql).or_default().insert(999);
     aegis.cluster.start_and_wait(&names[bystander]).await;
 
     // Each crash is followed by a write, until the release is rolled back.

@@ -36,12 +36,8 @@ async fn drain_and_reboot_of_each_host_keeps_every_secret() {
     let nodes = nodes();
     let written = seed(&nodes, &SEEDED_MODELS).await;
     for host in 1..=3 {
-        // Only the first reboot lacks the consent to miss writes, so only its loss is reported.
-        let consent = if host == 1 {
-            "--accept-loss moved-writes"
-        } else {
-            "--accept-loss moved-writes,replicated-writes"
-        };
+        // No client writes SQL, so a reboot needs no consent to miss writes, and raises no alarm.
+        let consent = "--accept-loss moved-writes";
         let drain = format!(
             "aegis-updates node drain db{host} --reason kernel --wait --yes --timeout 2m {consent}"
         );
@@ -51,14 +47,6 @@ async fn drain_and_reboot_of_each_host_keeps_every_secret() {
         ];
         assert_output(&run_on_host(lab, host, &drain).await, 0, &notes);
         reboot(lab, host).await;
-        if host == 1 {
-            let acknowledge = "aegis-updates status -o json | grep -w data_lost \
-                && aegis-updates --yes node acknowledge-loss db1";
-            wait_until(WAIT_TIMEOUT, "the loss is reported", async || {
-                run_on_host(lab, 2, acknowledge).await.status.success()
-            })
-            .await;
-        }
         let undrain = format!("aegis-updates --yes node undrain db{host}");
         assert_output(&run_on_host(lab, host % 3 + 1, &undrain).await, 0, &[]);
         let check = "aegis-updates status | grep ^OK && test ! -e /var/lib/aegis-updates/data-checks/carried.json";
