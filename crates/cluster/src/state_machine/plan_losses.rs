@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
-use aegis_updates_model::data::status::LostData;
+use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_model::plans::data_policy::REPLICATED_WRITES;
 use aegis_updates_model::plans::plan::Plan;
 
@@ -15,7 +15,10 @@ use super::state::State;
 /// Returns the plan in which a loss happened, if the node's host reports it now.
 pub(crate) fn plan_of(state: &State, node: &NodeName, loss: &LostData) -> Option<PlanId> {
     let active = state.active_plan_of(node);
-    // A host watches replicated writes only in a plan, and may report them after it has ended.
+    if loss.cause == LossCause::Outage {
+        return None;
+    }
+    // A host finds every other loss of replicated writes in a plan, and may report it after its end.
     if active.is_none() && loss.model == REPLICATED_WRITES {
         let mut plans = state.plans_newest_first();
         let last = plans.find(|it| it.executed_wall_ms.is_some() && it.nodes.contains_key(node));

@@ -115,6 +115,8 @@ pub enum LossCause {
     /// The secrets were imported from an export, and clients may have changed some between that export
     /// and the exit of the process.
     OutdatedExport,
+    /// Tables that were level with the peers' have a gap after an outage outside a plan.
+    Outage,
 }
 
 impl LostData {
@@ -135,7 +137,8 @@ impl LostData {
             | LossCause::Interrupted
             | LossCause::Reordered
             | LossCause::Overwritten
-            | LossCause::OutdatedExport => false,
+            | LossCause::OutdatedExport
+            | LossCause::Outage => false,
         }
     }
 
@@ -172,6 +175,7 @@ impl fmt::Display for LostData {
             LossCause::OutdatedExport => {
                 format!("a restart may have lost the changes to the {model} since its last export")
             }
+            LossCause::Outage => format!("the database may have missed {amount} while it was down"),
             LossCause::StoreFull => format!("the write store was full and refused {amount}"),
             LossCause::Reordered => format!(
                 "{amount} arrived out of order, so an update or a delete may have missed its row"
