@@ -60,6 +60,7 @@ const DATA_LAYERS: [&[&str]; 4] = [
     &["records"],
     &[
         "evidence",
+        "data::level_tables",
         "data::missed_writes",
         "data::outage",
         "data::replication",

@@ -6,6 +6,7 @@ use std::time::Duration;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 
 use super::AegisCluster;
 use super::drains::{await_database, drain, losses, run, stop_database};
@@ -39,6 +40,53 @@ async fn reboot_in_a_drain_is_a_loss_only_if_the_peers_sql_changed() {
     let undrained = run(&aegis, "node undrain n2").await;
     assert_output(&undrained, NEEDS_OPERATOR, &["2 replicated writes"]);
     acknowledge(&aegis, "table items has 2 fewer rows than on the peers").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root, HAProxy and aegis-server: cargo xtask test --real"]
+async fn restart_outside_a_plan_is_a_loss_only_if_a_level_table_has_a_gap() {
+    let aegis = AegisCluster::new(&[]).await;
+    let created = aegis.nodes[0].sql("CREATE TABLE own (id INT)").await;
+    created.unwrap();
+    tokio::time::sleep(RETRIES).await;
+    await_comparison(&aegis).await;
+
+    // Aegis does not replicate these, and the last comparison has not seen them.
+    for (node, rows) in aegis.nodes.iter().zip([2, 1, 3]) {
+        for id in 0..rows {
+            let insert = json!({ "sql": "INSERT INTO own VALUES ($1)", "params": [id] });
+            node.post("query", insert).await.unwrap();
+        }
+    }
+    restart_database(&aegis, &[]).await;
+    await_comparison(&aegis).await;
+    let records = stored_records(&aegis);
+    assert_eq!(records["level_tables"]["differing"], json!(["own"]));
+    assert!(records["table_gaps"].is_null(), "{records}");
+    await_ok(&aegis).await;
+
+    let inserts = [
+        "INSERT INTO items VALUES (1, 'a'), (2, 'b')",
+        "INSERT INTO own VALUES (9)",
+    ];
+    restart_database(&aegis, &inserts).await;
+    acknowledge(&aegis, "table items has 2 fewer rows than on the peers").await;
+    assert_eq!(stored_records(&aegis)["table_gaps"], json!({ "items": -2 }));
+}
+
+fn stored_records(aegis: &AegisCluster) -> Value {
+    let state = fs::read(aegis.cluster.path("n2", "updater/data-checks/state.json"));
+    let state: Value = serde_json::from_slice(&state.unwrap_or_default()).unwrap_or_default();
+    state["records"].clone()
+}
+
+/// Waits until n2 has compared the tables of its running database with the peers'.
+async fn await_comparison(aegis: &AegisCluster) {
+    let pid = database(&aegis.cluster.hosts[1].database_dir()).unwrap();
+    wait_until(WAIT_TIMEOUT, "the tables are compared", async || {
+        stored_records(aegis)["level_tables"]["run"]["id"][0] == pid
+    })
+    .await;
 }
 
 /// Stops the daemon, the listener and the database of n2, and runs `statements` on n1 meanwhile.

@@ -321,8 +321,12 @@ impl Protector {
         let mut status = state.map(|it| it.records.status()).unwrap_or_default();
         status.examined_binaries = examined.filter(|_| self.site.adapter.surveys_files());
         status.pending_losses.extend(self.standby.pending_losses());
-        if self.has_lost_writes() {
+        // A plan's watch clears the gaps in the records, so any that they have are the newer ones.
+        if status.table_gaps.is_empty() {
             status.table_gaps = self.standby.table_gaps.locked().clone();
+        }
+        if !self.has_lost_writes() {
+            status.table_gaps.0.clear();
         }
         self.secrets.add_status(&mut status);
         status

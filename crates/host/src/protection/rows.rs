@@ -6,17 +6,23 @@ use std::time::Duration;
 
 use aegis_updates_host_database::Peer;
 use aegis_updates_host_database::aegis::{Aegis, RowCounter};
+use aegis_updates_host_os::Launch;
 use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::reading::Items;
+use aegis_updates_node::data::host::Sampling;
+use aegis_updates_node::data::level_tables::TableCounts;
 use aegis_updates_node::data::row_gaps::{Comparison, RowGaps, Tables};
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
+use super::peers::peer_arguments;
 use super::site::Site;
 
 /// The pauses before the readings that confirm a difference. The first ends most of those that a write
 /// in flight causes. More readings would use up the queries that a comparison may send.
 const CONFIRMATION_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(750)];
+/// How long a replicated write may take to arrive, including its retries.
+const IN_FLIGHT: Duration = Duration::from_secs(1);
 /// Each table takes a query, and a comparison may send only 40 to a node. With more tables than this,
 /// it keeps them for the tables whose stored rows differ.
 const FULL_TABLES_MAX: usize = 24;
@@ -59,6 +65,36 @@ pub(super) async fn compare_for_plan(site: &Site, known: &RowGaps) -> Comparison
     nodes.compare(known).await
 }
 
+/// Implements `DataHost::table_counts`. It sends no query, so it also counts the rows that a transaction
+/// has deleted. Those make no table differ, because Aegis does not replicate a transaction.
+pub(super) async fn table_counts(
+    site: &Site,
+    launch: Option<&Launch>,
+    sampling: Sampling,
+) -> Result<Option<TableCounts>, DataError> {
+    let Ok(aegis) = site.adapter.as_aegis() else {
+        return Ok(None);
+    };
+    if peer_arguments(launch).is_empty() || !Depth::Quick.limit(accepts_writes(site)).await? {
+        return Ok(None);
+    }
+    if sampling != Sampling::Once {
+        sleep(IN_FLIGHT).await;
+    }
+    let peers = site.link.peers();
+    let nodes = Nodes::new(aegis, &site.address, &peers, Depth::Quick);
+    let mut lists = nodes.list().await;
+    let local = lists.remove(0)?;
+    let peers = lists.into_iter().map(Result::ok).collect();
+    Ok(Some(TableCounts { local, peers }))
+}
+
+/// Whether the database accepts its peers' writes, which it does not with users or TLS.
+async fn accepts_writes(site: &Site) -> Result<bool, DataError> {
+    let accepts = site.adapter.accepts_replication().await;
+    accepts.ok_or_else(|| DataError::failed("the database has not listed its tables"))
+}
+
 struct Nodes<'a> {
     /// This node's, followed by those of `peers`.
     counters: Vec<RowCounter<'a>>,
@@ -89,10 +125,15 @@ impl<'a> Nodes<'a> {
         comparison
     }
 
+    /// Lists the stored rows on every node at once.
+    async fn list(&self) -> Vec<Result<Items, DataError>> {
+        let lists = self.counters.iter().map(|it| self.depth.limit(it.list()));
+        join_all(Vec::from_iter(lists)).await
+    }
+
     /// Reads all tables, or `only` some, on every node at once.
     async fn read(&self, known: &RowGaps, only: Option<&BTreeSet<String>>) -> Comparison {
-        let lists = self.counters.iter().map(|it| self.depth.limit(it.list()));
-        let lists = join_all(Vec::from_iter(lists)).await;
+        let lists = self.list().await;
         let has_few_tables = lists.iter().flatten().all(|it| it.len() <= FULL_TABLES_MAX);
         let is_wanted = |table: &String, rows: &u64| match only {
             Some(only) => only.contains(table),

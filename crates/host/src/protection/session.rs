@@ -31,12 +31,14 @@ use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::data::task::DataTask;
 use aegis_updates_model::data::trial::{Conversion, Files, Trial, TrialOutcome};
 use aegis_updates_node::data::host::{DataHost, Process, Sampling};
+use aegis_updates_node::data::level_tables::TableCounts;
 use aegis_updates_node::data::records::Records;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::Protector;
 use super::rehearsal::Observations;
+use super::rows;
 use super::runs::run_of;
 use super::secrets::{is_witnessed, memory_in};
 use super::site::Site;
@@ -214,6 +216,10 @@ impl DataHost for Session<'_> {
 
     async fn unprotected(&mut self) -> Vec<Finding> {
         self.find_unprotected().await
+    }
+
+    async fn table_counts(&mut self, sampling: Sampling) -> Result<Option<TableCounts>, DataError> {
+        rows::table_counts(self.site, self.state.last_launch(), sampling).await
     }
 
     async fn moves_clients(&mut self) -> bool {

@@ -26,9 +26,9 @@ impl TableGaps {
     }
 
     /// Returns the loss to report, which counts each row as one write.
-    pub fn loss(&self) -> LostData {
+    pub fn loss(&self, cause: LossCause) -> LostData {
         let rows = self.0.values().map(|rows| rows.unsigned_abs()).sum();
-        LostData::new(REPLICATED_WRITES, Some(rows), LossCause::Interrupted)
+        LostData::new(REPLICATED_WRITES, Some(rows), cause)
     }
 }
 

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 pub(super) use self::binaries::ProbedBinaries;
 use self::pace::Pace;
 use super::Protector;
+use super::peers::peer_arguments;
 use super::runs::running_process;
 use super::secrets::{SecretsUpkeep, names};
 use super::session::Session;
@@ -37,6 +38,8 @@ const FIRST_READING_DELAY: Duration = Duration::from_secs(60);
 const READING_INTERVAL: Duration = Duration::from_secs(600);
 /// The pause after that count is at least this many times as long as the count.
 const READING_PAUSE_FACTOR: u32 = 1_000;
+/// How often an idle database's tables are compared with the peers'. That takes one request to each peer.
+const TABLES_INTERVAL: Duration = Duration::from_secs(60);
 /// The least time between two counts of a replaced binary that skips files.
 const SKIPPED_FILES_INTERVAL: Duration = Duration::from_secs(10);
 /// The least time between two trials of a replaced binary that has not started.
@@ -58,6 +61,7 @@ pub(crate) struct RunMonitor<'a> {
     carry_pace: Pace,
     reading_pace: Pace,
     replacement_pace: Pace,
+    tables_pace: Pace,
 }
 
 impl<'a> RunMonitor<'a> {
@@ -72,6 +76,7 @@ impl<'a> RunMonitor<'a> {
             carry_pace: Pace::default(),
             reading_pace,
             replacement_pace: Pace::default(),
+            tables_pace: Pace::default(),
         }
     }
 
@@ -123,10 +128,15 @@ impl<'a> RunMonitor<'a> {
             is_node_failing: protector.is_failing(),
             is_run_alive: followed_process(state).is_some(),
             knows_files: protector.site.adapter.surveys_files(),
+            has_peers: !peer_arguments(state.last_launch()).is_empty(),
             serving: serving_binaries(protector),
             carry: carry.ok().flatten(),
         };
         let steps = due_steps(&state.records, &facts);
+        // This makes the comparison due as soon as a plan or an outage has ended.
+        if !steps.contains(&FollowUp::CompareTables) {
+            self.tables_pace = Pace::default();
+        }
         let is_replacement = |step: &FollowUp| matches!(step, FollowUp::CheckReplacement { .. });
         if facts.serving.is_some() && !steps.iter().any(is_replacement) {
             self.record_examined();
@@ -145,6 +155,7 @@ impl<'a> RunMonitor<'a> {
                 Err(why) => self.back_off_carry(&why),
             },
             FollowUp::RefreshReading => self.refresh_reading().await,
+            FollowUp::CompareTables => self.compare_tables().await,
             FollowUp::CheckReplacement { .. } => self.check_replacement(step).await,
         }
     }
@@ -184,6 +195,20 @@ impl<'a> RunMonitor<'a> {
         }
         let pause = READING_INTERVAL.max(began.elapsed() * READING_PAUSE_FACTOR);
         self.reading_pace.pause(pause);
+    }
+
+    async fn compare_tables(&mut self) {
+        if !self.tables_pace.is_due() {
+            return;
+        }
+        match in_background(self.protector, FollowUp::CompareTables).await {
+            Ok(Attempt::Locked) => {}
+            Ok(Attempt::Done) => self.tables_pace.pause(TABLES_INTERVAL),
+            Err(why) => {
+                tracing::debug!(%why, "cannot compare the tables with the peers'");
+                self.tables_pace.back_off(PASS_INTERVAL, RETRY_MAX);
+            }
+        }
     }
 
     async fn check_replacement(&mut self, step: FollowUp) {

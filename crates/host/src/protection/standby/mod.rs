@@ -176,6 +176,7 @@ impl Standby {
             return Ok(None);
         }
         state.replicates = replicates(site, state.replicates).await;
+        state.records.leave_outages_to_plan();
         state.persist().await?;
         let mut settings = local_settings(&site.address, state.last_launch()).await?;
         let members = site.link.peers().into_iter().map(|peer| peer.address);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::data::error::DataError;
+use aegis_updates_model::data::status::LossCause;
 use aegis_updates_node::data::missed_writes::{
     Evidence, PeersSql, SqlDigests, Verdict, judge_ended, judge_ongoing,
 };
@@ -199,7 +200,7 @@ impl RecordGuard<'_> {
             Verdict::Gaps(gaps) => {
                 self.outage = None;
                 self.unreported.retain(|loss| *loss != possible_loss());
-                self.unreported.push(gaps.loss());
+                self.unreported.push(gaps.loss(LossCause::Interrupted));
                 self.note([Note::Gaps(gaps.clone())]);
                 *self.standby.table_gaps.locked() = gaps;
             }

@@ -18,6 +18,8 @@ pub struct Facts {
     pub is_run_alive: bool,
     /// The host knows which files belong to which model. Without that, it follows a run only in a plan.
     pub knows_files: bool,
+    /// The database was started with peers, which may replicate their SQL writes to it.
+    pub has_peers: bool,
     /// `None` unless the last probe found a healthy database.
     pub serving: Option<Binaries>,
     /// `None` if the database holds nothing only in memory.
@@ -41,6 +43,9 @@ pub enum FollowUp {
     BeginFollowing,
     /// Count the run again, so that its exit is judged by a recent reading. The host repeats this rarely.
     RefreshReading,
+    /// Compare the SQL tables with the peers'. After an outage, a new gap is a loss. Otherwise the host
+    /// repeats this at intervals, to know which tables are level.
+    CompareTables,
     /// Export, import or record what the database holds only in memory.
     Carry { step: CarryStep, needs_export: bool },
     /// Check that a binary which was installed outside a plan reads the data.
@@ -60,7 +65,8 @@ pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
     };
     let carry = carry_step(records, facts);
     let replacement = replacement_step(records, facts);
-    [urgent, carry, replacement, background]
+    let tables = tables_step(records, facts);
+    [urgent, carry, replacement, tables, background]
         .into_iter()
         .flatten()
         .collect()
@@ -82,6 +88,14 @@ fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     } else {
         is_idle_and_serving.then_some(FollowUp::RefreshReading)
     }
+}
+
+/// A plan reviews the outages of its own nodes, and shuts this host out of the peer that it restarts.
+fn tables_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
+    let is_idle = facts.plan == PlanActivity::Idle;
+    let is_serving = facts.is_run_alive && facts.serving.is_some();
+    let has_tables_to_compare = facts.has_peers || records.level_tables().is_some();
+    (is_idle && is_serving && has_tables_to_compare).then_some(FollowUp::CompareTables)
 }
 
 fn carry_step(records: &Records, facts: &Facts) -> Option<FollowUp> {

@@ -30,6 +30,7 @@ mod damage;
 pub(super) mod facts;
 mod file_risks;
 mod forecast;
+pub mod level_tables;
 pub mod missed_writes;
 pub mod outage;
 mod questions;

@@ -168,7 +168,7 @@ impl Comparison {
 ///
 /// A write that this node has missed has reached every peer. A gap to only some of them comes from a
 /// write that Aegis does not replicate, or that another node has missed.
-pub(super) fn shared_gaps(by_peer: &[BTreeMap<String, i64>]) -> TableGaps {
+fn shared_gaps(by_peer: &[BTreeMap<String, i64>]) -> TableGaps {
     let shared = |table: &String| {
         let gaps = by_peer.iter().map(|it| it.get(table).copied().unwrap_or(0));
         let rows = gaps.reduce(overlap).filter(|rows| *rows != 0)?;

@@ -96,14 +96,14 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    async fn observe_run(&mut self) -> Result<Option<(Run, Digest)>, DataError> {
+    pub(super) async fn observe_run(&mut self) -> Result<Option<(Run, Digest)>, DataError> {
         Ok(match self.host.observe_process().await? {
             Process::Running(binary) => self.host.run().map(|run| (run, binary)),
             Process::Stopped { .. } => None,
         })
     }
 
-    fn is_following(&self, run: Run) -> bool {
+    pub(super) fn is_following(&self, run: Run) -> bool {
         let followed = self.records.crash_watch().and_then(CrashWatch::run);
         followed.is_some_and(|it| it.is_same_as(run))
     }

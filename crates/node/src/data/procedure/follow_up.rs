@@ -23,6 +23,7 @@ pub async fn follow_up(host: &mut impl DataHost, due: FollowUp) -> Result<(), Da
         FollowUp::EndPlan { keeps_following } => step.end_plan(keeps_following).await,
         FollowUp::BeginFollowing => step.begin_following().await,
         FollowUp::RefreshReading => step.refresh_reading().await,
+        FollowUp::CompareTables => step.compare_tables().await,
         FollowUp::CheckReplacement { installed } => check_replacement(host, installed).await,
         FollowUp::Carry { step, needs_export } => match step {
             CarryStep::Wait | CarryStep::Watch => Ok(()),

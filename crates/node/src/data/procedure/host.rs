@@ -11,6 +11,7 @@ use aegis_updates_model::data::{
     Exported, Fence, Files, Finding, Layout, MemoryState, OtherFiles, Reading, Trial, TrialOutcome,
 };
 
+use crate::data::evidence::level_tables::TableCounts;
 use crate::data::records::Records;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -86,6 +87,14 @@ pub trait DataHost {
     /// Whether a drain is known to move the node's clients to a node that lacks their data.
     async fn moves_clients(&mut self) -> bool {
         false
+    }
+
+    /// Counts the SQL tables here and on the peers. Returns `None` if no peer replicates to this node.
+    async fn table_counts(
+        &mut self,
+        _sampling: Sampling,
+    ) -> Result<Option<TableCounts>, DataError> {
+        Ok(None)
     }
 
     /// Fails if peers replicate to this node and the host could not store their writes.

@@ -28,6 +28,7 @@ mod restore;
 mod save;
 mod start;
 mod step;
+mod tables;
 mod unchecked;
 mod verify;
 

@@ -10,6 +10,7 @@ mod replacement;
 mod restart;
 mod retention;
 mod stored;
+mod tables;
 mod transitions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,9 +26,11 @@ pub(super) use self::replacement::{ModelFiles, newly_skipped};
 pub(crate) use self::restart::Pending;
 pub use self::restart::{Origin, Restart};
 use self::stored::Stored;
+pub(crate) use self::tables::LevelTables;
 pub(super) use self::transitions::RestoresEnd;
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::Generation;
+use aegis_updates_model::data::table_gaps::TableGaps;
 use aegis_updates_model::data::{
     Amount, Baseline, Carry, CopyId, DataStatus, DataTask, Finding, History, Loss, Objection,
     Reading, Retained, Start, WrongState, models_of,
@@ -70,6 +73,12 @@ pub struct Records {
     /// The current run, and what it last held.
     #[serde(skip_serializing_if = "Option::is_none")]
     crash_watch: Option<CrashWatch>,
+    /// The SQL tables that were level with the peers', unless a plan watches the node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    level_tables: Option<LevelTables>,
+    /// The gaps that the last outage outside a plan has left.
+    #[serde(skip_serializing_if = "TableGaps::is_empty")]
+    table_gaps: TableGaps,
     /// The copies that precede a crash, each with the time of the latest one.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     crash_times: BTreeMap<CopyId, u64>,
@@ -183,7 +192,8 @@ impl Records {
         let mut status = DataStatus {
             restorable: self.restorable.clone(),
             unreadable: self.unreadable(),
-            pending_losses: self.overwritten().to_vec(),
+            pending_losses: self.outbox.deferred_losses(),
+            table_gaps: self.table_gaps.clone(),
             ..DataStatus::default()
         };
         if let Some(restart) = &self.restart {

@@ -17,6 +17,9 @@ pub(super) struct Outbox {
     /// The files that a binary which was installed outside a plan has overwritten. They are reported
     /// only between plans, because a loss would pause the plan that replaces that binary.
     overwritten: Vec<LostData>,
+    /// The replicated writes that were missed outside a plan. They are reported only between plans too.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    missed_writes: Vec<LostData>,
 }
 
 /// The part of the outbox that the host reports at one time.
@@ -40,6 +43,15 @@ impl Outbox {
     pub(super) fn add_overwritten(&mut self, loss: LostData) {
         self.overwritten.push(loss);
     }
+
+    pub(super) fn add_missed_writes(&mut self, loss: LostData) {
+        self.missed_writes.push(loss);
+    }
+
+    /// Returns the losses that are reported only between plans.
+    pub(super) fn deferred_losses(&self) -> Vec<LostData> {
+        [self.overwritten.as_slice(), &self.missed_writes].concat()
+    }
 }
 
 impl Delivery {
@@ -58,7 +70,7 @@ impl Records {
             delivery.losses = self.memory_losses();
         }
         if is_between_plans {
-            delivery.losses.extend_from_slice(&self.outbox.overwritten);
+            delivery.losses.extend(self.outbox.deferred_losses());
         }
         delivery
     }
@@ -69,9 +81,9 @@ impl Records {
         outbox
             .findings
             .retain(|it| !delivered.findings.contains(it));
-        outbox
-            .overwritten
-            .retain(|it| !delivered.losses.contains(it));
+        for losses in [&mut outbox.overwritten, &mut outbox.missed_writes] {
+            losses.retain(|it| !delivered.losses.contains(it));
+        }
         let memory_losses = self.memory_losses();
         if memory_losses.iter().all(|it| delivered.losses.contains(it)) {
             self.carry.clear_losses();
@@ -82,10 +94,6 @@ impl Records {
     /// because the export at a shutdown runs without these records.
     pub fn memory_losses(&self) -> Vec<LostData> {
         self.carry.losses()
-    }
-
-    pub(super) const fn overwritten(&self) -> &[LostData] {
-        self.outbox.overwritten.as_slice()
     }
 
     #[cfg(feature = "testing")]

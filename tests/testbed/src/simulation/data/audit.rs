@@ -157,6 +157,7 @@ impl ModelHost<'_> {
             is_node_failing,
             is_run_alive: followed.is_some_and(is_running),
             knows_files: true,
+            has_peers: false,
             serving: running
                 .filter(|_| is_periodic && is_healthy)
                 .map(|running| Binaries {
