@@ -33,6 +33,9 @@ use crate::protection::state::State;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
 /// The pause before the peers are asked again for something that they could not provide.
 const RETRY_PAUSE: Duration = Duration::from_millis(2_100);
+/// How long a drain keeps asking. A peer has no digest for two seconds after each write or periodic save,
+/// and one of these can follow the other.
+const DRAIN_RETRY_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -72,9 +75,9 @@ impl Standby {
     /// Reads the digests before a drain ends, because a script may reboot the host right afterwards.
     pub(super) async fn read_digests_for_drain(&self) -> SqlDigests {
         let link = &*self.site.link;
+        let deadline = Instant::now() + DRAIN_RETRY_TIME;
         let mut digests = read_digests(link).await;
-        // A peer has no digest for two seconds after each periodic save.
-        if digests.0.len() < link.peers().len() {
+        while digests.0.len() < link.peers().len() && Instant::now() < deadline {
             sleep(RETRY_PAUSE).await;
             digests.0.extend(read_digests(link).await.0);
         }
