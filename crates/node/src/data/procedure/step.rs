@@ -1,10 +1,22 @@
-//! What the steps share: the host, the records, and the gathering of the facts.
+//! Defines `Step`, the context of one step of the data checks, and gathers the facts for its
+//! decision.
+//!
+//! The data checks keep a restart of the database from losing records. Their steps include
+//! `protect`, before the stop, and `verify`, after the start. Each loads the stored `Records`,
+//! observes the database, calls a pure decision function, and stores the result. Sibling modules
+//! add the steps' methods.
+//!
+//! - The *origin* is the last verified state of the data: the binary, its count and its copy.
+//! - The *writer* is the binary that wrote the files, and the *target* is the one to start.
+//! - A *fence* identifies a period in which clients were shut out, so that none could write.
+//! - A *model* is a kind of data, such as `sql` or `vault`.
 
+use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{DataError, DataTask, Storage};
 
 use super::host::{DataHost, Process, Sampling};
 use crate::data::evidence::{Answers, Facts, Live, Situation, Stage};
-use crate::data::records::{Records, Restart};
+use crate::data::records::Records;
 
 /// One run of a step, such as `protect` or `verify`.
 pub(super) struct Step<'a, H> {
@@ -36,24 +48,20 @@ impl<'a, H: DataHost> Step<'a, H> {
             Storage::Directory => self.host.copies().await?,
             Storage::Memory | Storage::Unknown => Vec::new(),
         };
-        // The fence vouches only for a copy that still exists.
+        // An unbroken fence proves that the origin's copy is still current, which lets a decision
+        // restore it over the live files. If that copy has been deleted, ignore the fence.
         let saved = origin.as_ref().and_then(|origin| origin.copy.as_ref());
         let is_saved = saved.is_some_and(|(id, _)| copies.iter().any(|copy| copy.id == *id));
         let fence = self.host.fence().filter(|_| is_saved);
         let in_memory = self.host.layout().in_memory;
         let situation = Situation::of(&self.records, fence.as_ref(), task.target, &in_memory);
         let (writer, live) = match (&situation, &origin, process) {
-            // The facts describe the copy, whatever runs on the live files.
+            // An unverified binary has run, but no client has written. The origin's copy will be
+            // restored, so the facts describe that copy, whatever runs on the live files.
             (Situation::Fenced { .. }, Some(origin), _) => (origin.binary, Live::Stopped),
             (_, _, Process::Running(binary)) => (binary, self.count(sampling).await?),
             (_, _, Process::Stopped { installed }) => {
-                let last = self.records.restart().map(Restart::last_binary);
-                // A binary that was installed outside a plan may have run since, so the target
-                // cannot be assumed to find its own files.
-                let external = installed
-                    .filter(|it| *it != task.target && self.records.writer() == Some(task.target));
-                let writer = last.or(external).or(self.records.writer()).or(installed);
-                (writer.unwrap_or(task.target), Live::Stopped)
+                (self.presumed_writer(task.target, installed), Live::Stopped)
             }
         };
         let reading = match &live {
@@ -67,6 +75,8 @@ impl<'a, H: DataHost> Step<'a, H> {
             task: task.clone(),
             layout: self.host.layout(),
             situation,
+            // Reuse what the rehearsal's trials showed. A caller that is itself a rehearsal
+            // replaces this.
             stage: Stage::Drained {
                 survivors: self.records.survivors(task.target).cloned(),
                 readable: readable.cloned().map(Box::new),
@@ -74,6 +84,7 @@ impl<'a, H: DataHost> Step<'a, H> {
             writer,
             live,
             earlier: counted.or(self.records.last_reading().cloned()),
+            // Later parts of the step fill in this field, `moves_clients` and `answers`.
             left_by_export: None,
             moves_clients: false,
             copies,
@@ -82,13 +93,29 @@ impl<'a, H: DataHost> Step<'a, H> {
         })
     }
 
+    /// Returns the binary that most likely wrote the files of a stopped database.
+    fn presumed_writer(&self, target: Digest, installed: Option<Digest>) -> Digest {
+        if let Some(restart) = self.records.restart() {
+            return restart.last_binary();
+        }
+        match (self.records.writer(), installed) {
+            // The target was the last known writer. If another binary was installed outside a plan,
+            // it may have run since, so the target cannot be assumed to find its own files.
+            (Some(recorded), Some(installed)) if recorded == target => installed,
+            (recorded, installed) => recorded.or(installed).unwrap_or(target),
+        }
+    }
+
+    /// Counts the running database's records. If that fails, returns the reason, and the models in
+    /// memory that may have records, because a stop would lose those.
     async fn count(&mut self, sampling: Sampling) -> Result<Live, DataError> {
         let why = match self.host.count(sampling).await {
             Ok(reading) => return Ok(Live::Counted(reading)),
             Err(why) => why,
         };
         let (layout, memory) = (self.host.layout(), self.host.memory().await?);
-        // Only a data directory can show that the models in memory are unused.
+        // Assume that they all have records, unless the files in the data directory show that this
+        // process has stored none.
         let mut in_use = layout.in_memory;
         in_use.retain(|_| layout.storage != Storage::Directory || memory.is_in_use());
         Ok(Live::Uncounted { why, in_use })
