@@ -49,10 +49,11 @@ const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Keeps a hung probe from blocking the next one. The wait for the database's response is extra, so
 /// that a database that hangs still yields a result.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(INSPECTION_MAX.0);
-/// How long a drain permit's request waits for the service to be prepared. It is half of the lease.
+/// How long the request for a drain permit waits for `HostEffects::before_drain`. It is half of the
+/// permit's lease.
 const PREPARE_WAIT: Duration = Duration::from_secs(2);
-/// How long an update's result waits for the shared binary, which an operator may start as soon as
-/// the plan has ended.
+/// How long an update's final report waits for `HostEffects::after_update`. That brings the binary
+/// that several nodes share up to date, which an operator may start as soon as the plan has ended.
 const SHARED_BINARY_WAIT: Duration = Duration::from_secs(8);
 /// Reports queue up only while another is being sent. The state machine repeats a dropped one.
 const REPORT_QUEUE_CAPACITY: usize = 16;
@@ -70,7 +71,7 @@ pub struct Driver {
 /// A message from a background task to the loop.
 pub(super) enum DriverEvent {
     Input(Input),
-    /// Responds once the earlier inputs have reached the ledger.
+    /// Responds once the earlier inputs have been handled, and so are persisted in the ledger.
     Flush(oneshot::Sender<()>),
     /// The result of a health probe, or `None` if it timed out.
     Probed(Option<HealthProbe>),
@@ -80,7 +81,9 @@ pub(super) enum DriverEvent {
 struct Background {
     events: mpsc::UnboundedSender<DriverEvent>,
     reports: mpsc::Sender<Observation>,
+    /// A health probe is running. Only one runs at a time.
     probing: bool,
+    /// A read of the statement counters is running. Only one runs at a time.
     reading_statements: bool,
     /// When the latest probe started.
     probed_at: Option<Instant>,
@@ -165,8 +168,10 @@ impl Driver {
     /// Then starts any probe, sample or drain renewal that is due.
     async fn poll(&mut self, background: &mut Background) -> Result<(), files::Error> {
         let contact_age_ms = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
+        // The time of the last contact with the cluster.
         let at_ms = since_boot_ms().saturating_sub(contact_age_ms);
-        // This precedes the state, whose permit may begin the drain.
+        // Tell the state machine which waits for the load balancer it may skip. This precedes the
+        // applied state, because a permit in that state may begin the drain.
         if self.is_updating() {
             let (mut waits, needless) = (self.link.optional_waits(), self.effects.needless_waits());
             waits.retain(|it| needless.contains(it));
@@ -290,6 +295,7 @@ impl Driver {
         input: Input,
     ) -> Result<(), files::Error> {
         let mut actions: VecDeque<Action> = advance(&mut self.host, input, self.clock.now()).into();
+        // The data checks run outside the state machine, so pass on what they need of its state.
         if let Some(protector) = self.effects.protector() {
             protector
                 .fence
@@ -407,7 +413,8 @@ impl Driver {
         });
     }
 
-    /// Reads the statement counters if that is due.
+    /// Reads the database's statement counters in the background, if the state machine wants them.
+    /// It uses them to notice a release on which more statements fail.
     fn read_statements(&self, background: &mut Background) {
         let at_ms = self.clock.now().ms;
         if background.reading_statements || !self.host.wants_statements(at_ms) {
@@ -437,7 +444,8 @@ impl Driver {
         let effects = self.effects.clone();
         tokio::spawn(async move {
             if permit.kind == PermitKind::Drain {
-                // It continues after the timeout, and the drain then waits for it.
+                // The preparation is a task of its own, so that it continues after the timeout. The
+                // drain then waits for it.
                 let prepared = tokio::spawn(async move { effects.before_drain().await });
                 let _ = timeout(PREPARE_WAIT, prepared).await;
             }
@@ -532,6 +540,8 @@ async fn send_reports(
     mut report_queue: mpsc::Receiver<Observation>,
     events: mpsc::UnboundedSender<DriverEvent>,
 ) {
+    // The state machine repeats a report until the log has it. Wait for the shared binary only
+    // before the first copy of the final report of a restart.
     let mut last_awaited = None;
     while let Some(observation) = report_queue.recv().await {
         let sequence = observation.sequence;
@@ -545,7 +555,9 @@ async fn send_reports(
         {
             let _ = timeout(SHARED_BINARY_WAIT, effects.after_update()).await;
         }
-        // The report is repeated until the log has it, so a crash cannot separate the two.
+        // If more statements fail (`Rose`), replicated writes may have failed too. Record that
+        // before sending the report. The report is repeated until the log has it, so a crash cannot
+        // skip this.
         if matches!(&observation.report, Report::Statements(it) if it.verdict == Verdict::Rose)
             && let Some(protector) = effects.protector()
             && let Err(why) = protector.standby.note_failing_statements().await

@@ -49,7 +49,8 @@ pub trait HostEffects: Send + Sync + 'static {
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample>;
 
-    /// Reads the database's statement counters.
+    /// Reads the database's statement counters, which show whether a new release fails more
+    /// statements.
     fn statements(&self, _may_log_in: bool) -> BoxFuture<'_, Result<Counters, Unread>> {
         Box::pin(async { Err(Unread::Unsupported) })
     }
@@ -70,12 +71,14 @@ pub trait HostEffects: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns the waits that serve no purpose, because `before_drain` found that clients will wait.
+    /// Returns the waits for the load balancer that this host can skip, because `before_drain`
+    /// found that clients' connections will wait through the restart.
     fn needless_waits(&self) -> &'static [BalancerWait] {
         &[]
     }
 
-    /// Waits until a shared binary has followed this node's finished update or rollback.
+    /// Waits until the shared binary matches this node's finished update or rollback. A shared
+    /// binary is one file from which several nodes on this machine were started.
     fn after_update(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
@@ -86,7 +89,8 @@ pub trait HostEffects: Send + Sync + 'static {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns the data checks, which also handle unplanned restarts.
+    /// Returns the component that checks the database's data across planned and unplanned restarts,
+    /// if this host has one.
     fn protector(&self) -> Option<&Protector> {
         None
     }

@@ -1,5 +1,9 @@
 //! Notices when the database exits unexpectedly, and keeps the cause for the failure reports and
 //! health samples that follow.
+//!
+//! Each health probe passes the process that it found to `CrashTracker::observe`. If that is
+//! missing or is a different one, the tracker reads the cause from the process manager and the
+//! database's log. A planned restart is excluded by `begin_restart` and `end_restart`.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -29,6 +33,8 @@ struct Tracked {
 }
 
 impl CrashTracker {
+    /// Marks a planned stop, so that the exit is not taken for a crash, and forgets any earlier
+    /// cause.
     pub(crate) fn begin_restart(&self) {
         *self.0.locked() = Tracked {
             is_restarting: true,
@@ -36,7 +42,8 @@ impl CrashTracker {
         };
     }
 
-    /// `started` is `None` if the start failed.
+    /// Ends the planned restart, and expects `started` to keep running. It is `None` if the start
+    /// failed.
     pub(crate) fn end_restart(&self, started: Option<ProcessIdentity>) {
         *self.0.locked() = Tracked {
             expected: started,
@@ -72,8 +79,8 @@ impl CrashTracker {
 }
 
 impl Executor {
-    /// Describes why the database is down, and keeps its last log lines. The log of a rollback would
-    /// bury them before an operator asks.
+    /// Describes why the database is down, and saves its last log lines. After a rollback, the
+    /// previous binary's output would bury them before an operator asks.
     pub(super) async fn describe_failure(&self) -> Option<String> {
         let report = self.process.describe_failure().await;
         let log = self.redact(report.log.join("\n"));

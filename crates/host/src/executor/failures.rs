@@ -8,6 +8,7 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_node::host_machine::{Failure, FailureKind};
 
+/// Converts an error in downloading, checking or installing a binary.
 pub(crate) fn binary_failure(error: BinaryError) -> Failure {
     let kind = match error.class() {
         _ if matches!(error, BinaryError::PermitExpired) => FailureKind::LeaseExpired,
@@ -32,6 +33,7 @@ fn with_code(message: &str, code: &str) -> String {
     format!("{message} ({code})")
 }
 
+/// Converts an error of the process manager that stops and starts the database.
 pub(crate) fn process_failure(error: ManagerError) -> Failure {
     let kind = match &error {
         _ if error.class() == Class::DiskFull => FailureKind::DiskFull,
@@ -45,12 +47,14 @@ pub(crate) fn process_failure(error: ManagerError) -> Failure {
         | ManagerError::StartFailed { .. } => FailureKind::Transient,
     };
     Failure {
-        // Every other error concerns the old process, the process manager or the host (R14).
+        // `is_own` means that the release is not at fault. Only a failed start can be blamed on it.
+        // Every other error concerns the old process, the process manager or the host.
         is_own: !matches!(error, ManagerError::StartFailed { .. }),
         ..Failure::new(kind, with_source(&error))
     }
 }
 
+/// Converts a failed request to the database. It is always worth a retry.
 pub(crate) fn adapter_failure(error: AdapterError) -> Failure {
     Failure::new(FailureKind::Transient, with_source(&error))
 }

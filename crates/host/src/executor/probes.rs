@@ -58,13 +58,18 @@ impl Executor {
         } = self.adapter.probe(&peers, response_timeout).await;
         let is_unknown = unknown_reason.is_some();
         let waited_ms = (since_boot_ms() - asked_ms).min(response_timeout.0);
+        // The inspection is still valid if the same process runs, or if there was none and nothing
+        // responded. Only then is its duration reported, so that it does not count towards the
+        // probe's age.
         let is_confirmed = identity.map_or(!has_response, ProcessIdentity::is_running);
-        // The driver abandons a slower probe, so a longer inspection means that the host was suspended.
+        // The driver abandons a probe that takes longer than `INSPECTION_MAX` to inspect. A longer
+        // time means that the host was suspended, and must count towards the age.
         let inspected_ms = if is_confirmed {
             (asked_ms - at_ms).min(INSPECTION_MAX.0)
         } else {
             0
         };
+        // Remember the TLS certificates with which this probe succeeded.
         if let Some(aegis) = self.adapter.as_aegis().ok().filter(|_| health.healthy) {
             aegis.store_trust().await;
         }
@@ -208,7 +213,8 @@ impl Executor {
             healthy,
             drained,
         } = probe.database.clone();
-        // A loss moves from the protector to the ledger, so both are read before the first wait.
+        // A data loss is first recorded by the data checks (the protector), and then moves to the
+        // ledger. Read both before the first `await`, or a loss could be missed in both.
         let data = self.protector.as_ref().map(|it| it.status_with(ledger));
         // The leader counts the nodes that serve clients. A database that reports healthy counts
         // even if its process was not found.
@@ -218,17 +224,21 @@ impl Executor {
             .filter(|_| probe.reports_healthy);
         let artifacts = self.paths.artifacts.clone();
         let space = run_blocking(move || free_space(&artifacts)).await;
+        // If the database crashed as its group's leader, its start may be held to protect newer
+        // data on its followers. `hold` is the explanation.
         let hold = match probe.process {
             None => self.crashed_leader_hold().await,
             Some(_) => None,
         };
-        // The leader takes a node with a problem for one that will not recover unaided, so this is
-        // reported only while clients are affected.
+        // The leader assumes that a node with a problem will not recover without help. A pending
+        // import of secrets does end automatically, so it is reported only while clients are
+        // affected.
         let is_serving = healthy && switch.current().state == State::Ready;
         let protector = self.protector.as_ref().filter(|_| is_serving);
         let due_import = protector.and_then(|it| it.secrets.describe_due_import());
         let replication = probe.replication.as_ref().filter(|_| healthy);
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
+        // Drift is a change to the process's settings that was made outside aegis-updates.
         let drift = probe.manager.drift.clone();
         let missing_data = ledger.data.missing_data.as_ref();
         let process_problem = || {

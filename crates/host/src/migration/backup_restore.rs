@@ -1,4 +1,10 @@
-//! Converts the record of a `--back-up-data` restore in release 0.2.0.
+//! Converts how release 0.2.0 recorded the restore of a `--back-up-data` copy in `state.json`. That
+//! is a copy of the whole data directory, which a rollback puts back before the previous binary
+//! starts.
+//!
+//! That release stored the restore in a field of its own, `whole_restore`. It is now part of the
+//! restart in `Records`. Without this conversion, a daemon that is upgraded during a rollback could
+//! start the database on half-restored files.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
@@ -13,14 +19,17 @@ use serde_json::{Value, json};
 pub(super) struct WholeRestore {
     binary: Digest,
     copy: CopyId,
+    /// The restore may already have changed the live files.
     has_begun: bool,
 }
 
 impl WholeRestore {
+    /// Records this restore in `records` as planned, or as unfinished if it has begun.
     pub(super) fn add_to(self, records: &mut Records) -> Result<(), WrongState> {
         let task = records.restart().map(|restart| restart.task().clone());
         let task = task.filter(|task| task.target == self.binary);
-        // Otherwise the start finds the copy itself.
+        // No restart is heading for this binary, and no file has changed, so there is nothing to
+        // record. A later rollback finds the copy itself.
         if task.is_none() && !self.has_begun {
             return Ok(());
         }
@@ -33,14 +42,17 @@ impl WholeRestore {
     }
 }
 
-/// Removes the restores of previous attempts from a restart that was to restore a backup, and returns
-/// whether there were any. They would otherwise show that the backup is in place, and get it deleted.
+/// Clears the list of restores in a restart that was to restore a backup, if earlier attempts left
+/// that list. Returns whether it did. The current code would read such a list as proof that the
+/// backup is in place, and delete the backup.
 ///
-/// Such a restart is recognized by its origin's copy, which later releases reset at that restore.
+/// Such a restart still has `origin.copy`, the copy from before the update, which later releases
+/// clear when they restore a backup.
 pub(super) fn remove_stale_restores(file: &mut Value) -> bool {
     let Some(restart) = file.pointer_mut("/records/restart") else {
         return false;
     };
+    // `is_unchecked` is the stored name of `restores_backup`. Index 0 is null in an empty list.
     let is_stale = restart["is_unchecked"] == true
         && !restart["origin"]["copy"].is_null()
         && restart["unfinished"][0].is_null()

@@ -1,4 +1,9 @@
-//! Converts the state of the data checks in release 0.1.0, which had no `Records`.
+//! Converts `state.json` of release 0.1.0 to the current `Records`, when the daemon starts.
+//!
+//! The file holds the state of the data checks, which compare the database's record counts before
+//! and after a restart. That release stored *baselines*: a binary, its settings and its counts. The
+//! conversion replays them through the methods of `Records`, so that a restart in progress is still
+//! verified.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +18,11 @@ use serde_json::Value;
 
 use crate::protection::state::State;
 
+/// The top-level fields of the old file.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 pub(super) struct Baselines {
+    /// The most recently recorded baseline.
     last_known: Option<Baseline>,
     restart: Option<Restart>,
     /// The baseline of each copy of the data directory, oldest first.
@@ -29,30 +36,36 @@ pub(super) struct Baselines {
 struct Baseline {
     binary: Digest,
     launch: Launch,
+    /// The count of each model (a kind of data, such as `sql`), or another value if it had none.
     inventory: BTreeMap<String, Value>,
     replicates: bool,
 }
 
+/// A restart that was in progress.
 #[derive(Deserialize)]
 struct Restart {
     task: DataTask,
     baseline: Baseline,
     /// The models that a rollback restores.
     restore: Option<BTreeSet<String>>,
+    /// The files were prepared for the task's target binary.
     files_done: bool,
+    /// A binary was started, and its data is not verified yet.
     is_started: bool,
 }
 
 impl Baselines {
     pub(super) fn add_to(self, state: &mut State) -> Result<(), WrongState> {
         let restart = self.restart.as_ref().map(|restart| &restart.baseline);
+        // Each baseline overrides the previous one, so that of a restart in progress comes last.
         for baseline in self.copies.iter().chain(&self.last_known).chain(restart) {
             state.record_launch(baseline.binary, baseline.launch.clone());
             state.replicates = baseline.replicates;
             let reading = baseline.reading();
             state.records.record_writer(baseline.binary, Some(&reading));
         }
-        // A restart's findings are typed, so the records have no place for a text.
+        // The old findings are plain text and the current ones are typed, so they can only be
+        // logged.
         for note in self.notes {
             tracing::warn!(%note, "unreported finding of the data checks");
         }
@@ -65,8 +78,11 @@ impl Baselines {
 }
 
 impl Restart {
+    /// Records this restart in `records`. `last_binary` is the binary of `Baselines::last_known`.
     fn add_to(self, records: &mut Records, last_binary: Option<Digest>) -> Result<(), WrongState> {
-        // No client was shut out, so neither the count nor a copy is known to be current.
+        // That release did not shut out clients during a restart, so neither the count nor a copy
+        // is known to be current. The origin therefore gets no fence and no copy. A model that a
+        // rollback restores returns to older data, so its count is dropped.
         let restored = self.restore.unwrap_or_default();
         let reading = self.baseline.reading();
         let origin = Origin {

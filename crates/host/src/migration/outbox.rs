@@ -1,8 +1,13 @@
-//! Moves the unreported findings of releases up to 0.7.0 into the outbox of the data checks.
+//! Moves the unreported findings in a `state.json` of releases up to 0.7.0 into `records.outbox`.
+//!
+//! A *finding* is a result of the data checks, such as records that a crash has lost. Those
+//! releases queued findings in one list for each check. The daemon now reports only from a single
+//! queue, the *outbox*, so a loss that stayed in an old list would never be reported.
 
 use serde_json::Value;
 
-/// Each list in `records`, by the object that held it. The outbox uses the same name for it.
+/// The old lists, as `(owner, list)`. Each moves from `records.OWNER.LIST` to
+/// `records.outbox.LIST`.
 const LISTS: [(&str, &str); 2] = [("crash_watch", "findings"), ("replacement", "overwritten")];
 
 /// Converts the content of `state.json`, and returns whether it had any such finding.

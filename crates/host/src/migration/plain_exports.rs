@@ -1,9 +1,13 @@
-//! Encrypts the exports of secrets, which releases up to 0.7.0 wrote in plain text.
+//! Encrypts the *exports*, the files that carry the database's secrets across a restart. Releases
+//! up to 0.7.0 wrote them in plain text.
 //!
-//! The daemon converts them when it starts. Each file is replaced in one atomic write, after its key
-//! is durable. The readers accept both forms through `StoredExport`, for three reasons: a full disk
-//! must not block an import, the stop unit can run before the upgraded daemon, and an earlier
-//! release's stop unit can write its file after that daemon has started.
+//! The daemon converts them when it starts. Each file is replaced in one atomic write, after its
+//! key is durable. The readers still accept both forms through `StoredExport`, for three reasons:
+//!
+//! - A full disk can prevent the conversion, and must not also block the import of the secrets.
+//! - The *stop unit*, a systemd unit that exports at a shutdown, can run before the upgraded
+//!   daemon.
+//! - An earlier release's stop unit can write its file after that daemon has started.
 
 use std::path::Path;
 
@@ -25,7 +29,7 @@ pub(crate) enum StoredExport<T = Carried> {
 }
 
 impl<T: DeserializeOwned> StoredExport<T> {
-    /// Blocking.
+    /// Returns the content, after decrypting it if necessary. Blocking.
     pub(crate) fn open(self) -> Result<T, DataError> {
         match self {
             Self::Encrypted(export) => export.decrypt(),
@@ -50,6 +54,8 @@ pub(super) fn encrypt_all(
     executor_lock: &Path,
     key: &ExportKey,
 ) -> Result<(), DataError> {
+    // The daemon's export, the stop unit's export, and the old values of secrets that were set
+    // again.
     let paths = [carried::FILE, stop_export::FILE, carried::REPLACED_FILE]
         .map(|name| carried::with_unfinished(data_checks.join(name)));
     if !paths.iter().flatten().any(|path| path.exists()) {
@@ -76,7 +82,8 @@ pub(super) fn encrypt_all(
         };
         json_file::write(&stopped_file, &encrypted)?;
     }
-    // An operator may have edited this file, so any other content counts as plain text.
+    // An operator may have edited this file, so any other content counts as plain text. Adding no
+    // values rewrites it encrypted.
     if json_file::read::<Encrypted>(&replaced_file).is_err() {
         carried::add_replaced(&replaced_file, key, Vec::new())?;
     }

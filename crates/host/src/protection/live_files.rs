@@ -1,14 +1,22 @@
-//! Reads the metadata of the database's files without the root helper.
+//! Reads the metadata of the database's files directly from the daemon.
+//!
+//! Other work on those files goes through a privileged helper process. This saves starting one for
+//! frequent checks, such as whether the file that holds the secrets has changed.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Returns a function that reads a file's metadata without the root helper. This fails if the daemon's
-/// sandbox hides the directory. The function fails at a link, which only the database's user may follow.
+/// Returns a function that reads the metadata of a path relative to `data_dir`, or returns `None`
+/// if that file is missing. Fails if the directory is unreadable or empty.
+///
+/// The function fails at a symbolic link in any component. The database's user controls those
+/// links, so only that user may follow them.
 pub(super) fn inspector(
     data_dir: &Path,
 ) -> io::Result<impl Fn(&Path) -> io::Result<Option<fs::Metadata>>> {
+    // The daemon's sandbox can make the directory look empty. Every file would then wrongly appear
+    // to be missing.
     fs::read_dir(data_dir)?
         .next()
         .ok_or(ErrorKind::NotFound)??;

@@ -1,6 +1,15 @@
-//! Prepares a node that an operator has drained for its stop: requires consent for what that would lose,
-//! starts the listener, exports the secrets, and names what a reboot still loses. The restore of a database
-//! backup needs only the consent and the export.
+//! Prepares a node that an operator has drained, so that it can be stopped or rebooted at any time.
+//! `prepare` runs at the end of the drain:
+//!
+//! 1. `check_stop` refuses if a stop would lose data that `--accept-loss` (the *consent*) does not
+//!    cover.
+//! 2. `store_writes` starts the *listener*, a process that stores the writes that peers replicate
+//!    while the database is down.
+//! 3. `export` saves the secrets, which Aegis forgets when it restarts, and lists what a reboot
+//!    still loses.
+//!
+//! The restore of a database backup also stops the database, and needs only the consent and the
+//! export.
 
 use std::time::Duration;
 
@@ -29,10 +38,13 @@ pub(crate) async fn prepare(
     protector: &Protector,
     time_limit: Millis,
 ) -> Result<EffectOutput, Failure> {
+    // Try a refused login again, because the operator may have repaired it.
     if let Ok(aegis) = protector.site.adapter.as_aegis() {
         aegis.retry_login();
     }
     let intent = protector.site.link.applied().and_then(|it| it.intent);
+    // The intent is the leader's instruction for this node. For a restore, it names the binary that
+    // will read the backup.
     let restore = intent.as_ref().filter(|it| it.backup_to_restore.is_some());
     let restored = restore.and_then(|it| Some(it.goal.target_binary()?.digest));
     let policy = intent.and_then(|it| it.data_policy).unwrap_or_default();
@@ -58,6 +70,7 @@ pub(crate) async fn prepare(
         .map_err(|_| export_failure(DataError::failed(format!("timed out after {time_limit}"))))?
 }
 
+/// Checks the consent and exports the secrets, before a database backup is restored for `target`.
 async fn prepare_restore(protector: &Protector, target: Digest) -> Result<EffectOutput, Failure> {
     if !may_hold_secrets(&protector.site).await {
         return Ok(EffectOutput::Nothing);
@@ -90,11 +103,13 @@ pub(crate) async fn check_restore(
     procedure::check_backup_restore(&mut session, &policy, target).await
 }
 
+/// Whether the database is Aegis, and is not known to lack the routes that count its data.
 async fn may_hold_secrets(site: &Site) -> bool {
     site.adapter.as_aegis().is_ok() && site.adapter.is_countable().await != Some(false)
 }
 
-/// Marks a missing consent as a refusal, which fails even the drain of an unhealthy database.
+/// Converts an objection to a failure. A missing consent to lose replicated writes is marked as a
+/// refusal, because only a refusal also fails the drain of an unhealthy database.
 fn check_failure(objection: Objection) -> Failure {
     let misses_writes = matches!(objection, Objection::WouldMissWrites { .. });
     let mut failure = Failure::from(objection);
@@ -136,6 +151,7 @@ async fn store_writes(protector: &Protector, policy: &DataPolicy) -> Result<bool
     }
 }
 
+/// Exports the secrets, and returns the notes that tell the operator what a reboot keeps and loses.
 async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     let site = &protector.site;
     if !may_hold_secrets(site).await {
@@ -144,7 +160,8 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     let mut session = Session::begin(protector).await?;
     let mut notes = procedure::export_for_reboot(&mut session).await?;
     let neighbors = nodes_on_this_host(site).await;
-    // If the database does not respond in time, assume that it replicates.
+    // Peers on other hosts keep accepting writes during the reboot. If the database does not
+    // respond in time, assume that it replicates.
     if neighbors.len() < site.link.peers().len() && replicates(site, true).await {
         notes.push(RebootNote::ReplicatedWrites);
     }
@@ -157,6 +174,7 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
         RebootNote::of_neighbor(peer.name, is_in_memory)
     });
     notes.extend(join_all(checks).await.into_iter().flatten());
+    // Also name the state that any restart forgets, and that no export covers.
     let mut unprotected = session.find_unprotected().await;
     unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
     let mut findings = Vec::from_iter(notes.iter().map(NodeFinding::notice));
@@ -171,6 +189,7 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     }))
 }
 
+/// Returns the peers whose address belongs to this machine, because a reboot stops them too.
 async fn nodes_on_this_host(site: &Site) -> Vec<Peer> {
     let lookups = site.link.peers().into_iter().map(|peer| async move {
         let address = timeout(RESOLVE_TIMEOUT, resolve_one(&peer.address)).await;

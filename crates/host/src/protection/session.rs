@@ -1,6 +1,15 @@
-//! Implements the `node` crate's `DataHost` on this machine, for one step of the data checks.
+//! Performs the I/O of the data checks on this machine, by implementing the `node` crate's
+//! `DataHost`. That trait documents each method.
 //!
-//! The data procedure decides, and a session carries that out. It holds a lock, so steps never overlap.
+//! The data checks keep a restart of the database from losing records. The `node` crate's data
+//! procedure decides what to do, and a `Session` carries out one step of it, such as the check
+//! before a stop. A session holds the state file's lock, so steps never overlap.
+//!
+//! - The *helper* is a separate privileged process that works on the database's files.
+//! - A *trial* runs database binaries on a scratch copy of the data.
+//! - A *fence* is a period in which the host shuts out all clients.
+//! - A database *has its own log* if it replicates through one, and reports when it has caught up.
+//!   Its files are never restored.
 //!
 //! | Operation | Changes | Safeguard |
 //! |---|---|---|
@@ -10,8 +19,9 @@
 //! | `restore` | The live files | The start lock is taken first |
 //! | `delete` | Removes a copy | The data procedure names the copy |
 //!
-//! `restore` and `delete` destroy files, and do exactly what they are asked. The data procedure calls `restore`
-//! only while the database is stopped, after it has saved the files or found that a copy covers them.
+//! `restore` and `delete` destroy files, and do exactly what they are asked. The data procedure
+//! calls `restore` only while the database is stopped, after it has saved the files or found that a
+//! copy covers them.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -49,7 +59,9 @@ use crate::helper::other_files::Scope;
 
 /// One step of the data checks.
 pub(super) struct Session<'a> {
+    /// The long-lived components of the data checks.
     pub(super) protector: &'a Protector,
+    /// This host's configuration, and its handles to the database and the helper.
     pub(super) site: &'a Site,
     pub(super) state: StateGuard<'a>,
     /// The node still serves, so helper jobs run at background priority.
@@ -58,15 +70,19 @@ pub(super) struct Session<'a> {
     pub(super) is_background: bool,
     /// This step verifies the data after a start.
     pub(super) is_comparison: bool,
-    /// A count does not wait for a database that hangs, because its rollback needs the lock.
+    /// A count gives up early if the database hangs. Otherwise it would hold the lock that the
+    /// rollback of that database needs.
     pub(super) is_impatient: bool,
+    /// A comparison that starts early may list the files, but counts no record before this time.
     /// See `Work::comparison_lead`.
     pub(super) count_not_before: Option<Instant>,
+    /// The results and durations of this step's counts and trials.
     pub(super) observations: Observations,
 }
 
 impl<'a> Session<'a> {
-    /// Waits for the running step to end, and then adopts any export that a shutdown has left.
+    /// Waits for the running step to end, and then takes over any secrets that were exported at a
+    /// shutdown.
     pub(crate) async fn begin(protector: &'a Protector) -> Result<Self, DataError> {
         Self::adopting(protector, protector.state_file.lock().await?).await
     }
@@ -108,6 +124,7 @@ impl<'a> Session<'a> {
             .ok_or_else(|| DataError::unavailable("the data directory is unknown"))
     }
 
+    /// Has the helper run a job on the database's data directory.
     pub(super) async fn file_job<T: DeserializeOwned>(&self, job: FileJob) -> Result<T, DataError> {
         let location = self.known_location()?;
         self.site.helper.run(Job::Files(location, job)).await
@@ -152,6 +169,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn is_countable(&mut self) -> Option<bool> {
+        // The database has just left a count without a response, so do not wait for it again.
         if self.protector.silence.ignores_counts() {
             return None;
         }
@@ -173,7 +191,7 @@ impl DataHost for Session<'_> {
         if let Ok(memory) = memory_in(&location.path, run) {
             return Ok(memory);
         }
-        // The daemon's sandbox hides the directory.
+        // The daemon's sandbox hides the directory, so the helper must inspect it.
         let survey = self.survey().await?.unwrap_or_default();
         Ok(MemoryState {
             run,
@@ -223,15 +241,18 @@ impl DataHost for Session<'_> {
     }
 
     async fn moves_clients(&mut self) -> bool {
-        // Only the agent check proves a balancer. A monitor also polls `/ready`, and a hook may do anything.
-        // The clients of a failing node have already moved.
+        // Only a client of the HAProxy agent check proves that there is a load balancer. A monitor
+        // also polls `/ready`, and a hook may do anything. The clients of a failing node have
+        // already moved. A move matters only if the clients' writes would stay behind on the other
+        // node.
         !self.site.readiness.agent_check_clients().is_empty()
             && !self.protector.is_failing()
             && self.site.strands_writes().await
     }
 
     async fn check_write_store(&mut self) -> Result<(), DataError> {
-        // Only a node that peers replicate to needs the listener.
+        // The listener stores the writes that peers replicate while the database is down. Test it
+        // only if peers replicate to this node.
         let standby = &self.protector.standby;
         match standby.watch_for_outages(&mut self.state).await? {
             Some(_) => self.site.helper.run(Job::ProbeListener).await,
@@ -274,7 +295,7 @@ impl DataHost for Session<'_> {
             "converting data for the previous binary"
         );
         self.protector.copy_upkeep.record_empty(None);
-        // The export comes from the live database, unless a trial is given as its source.
+        // The data to convert comes from the live database, unless a trial is given as its source.
         let Some(trial) = source else {
             let job = Job::Convert {
                 location: self.known_location()?,
@@ -289,6 +310,8 @@ impl DataHost for Session<'_> {
         let mut outcome = self
             .run_trial(task, trial, Some(conversion.clone()))
             .await?;
+        // The database wrote this model's files while the trial copied them, so the result is
+        // unreliable.
         if let Some(model) = outcome.torn.take(&conversion.model) {
             return Err(DataError::Torn { model });
         }
@@ -301,6 +324,7 @@ impl DataHost for Session<'_> {
         };
         let upkeep = &self.protector.copy_upkeep;
         let path = location.path.clone();
+        // Remembering that there are no copies saves starting the helper to list them.
         let is_known_empty = upkeep.is_known_empty(&path);
         let mut copies = self
             .site

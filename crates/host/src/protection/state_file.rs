@@ -1,4 +1,9 @@
-//! Serializes the changes to the stored `State`, and shares its last stored value.
+//! Guards `state.json`, in which the data checks record the restart in progress, the copies of the
+//! data directory, and the settings with which the database was started.
+//!
+//! A writer takes the lock, changes the state through a `StateGuard`, and calls `persist`. It may
+//! hold the lock for a long time, so readers such as `status` use `published`, which never waits
+//! and shows only what is on disk.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -18,6 +23,7 @@ use crate::helper::sandbox::Confinement;
 pub(super) struct StateFile {
     site: Arc<Site>,
     lock: Mutex<()>,
+    /// The state as it was last read or written.
     published: std::sync::Mutex<Option<Arc<State>>>,
 }
 
@@ -41,6 +47,7 @@ impl StateFile {
         }
     }
 
+    /// Waits for the lock, and reads the state from disk.
     pub(crate) async fn lock(&self) -> Result<StateGuard<'_>, DataError> {
         self.load(self.lock.lock().await).await
     }
@@ -111,8 +118,9 @@ impl StateGuard<'_> {
             let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
             return Ok(Process::Stopped { installed });
         };
-        // Trials reuse these settings. Those of an unverified process may be what is wrong with it,
-        // so they never replace known ones.
+        // Trials, which run a binary on a copy of the data, reuse these settings. After a planned
+        // start, the process is unverified and its settings may be what is wrong with it, so they
+        // never replace known ones.
         if !self.records.has_started() || self.launch_of(digest).is_none() {
             let launch = Launch::from_pid(identity.pid);
             let why = "cannot read the arguments of the database's process";

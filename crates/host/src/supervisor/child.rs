@@ -60,14 +60,16 @@ impl DatabaseProcess {
         let error_context = |operation| io_context(operation, program);
         let path = log.to_owned();
         let log = run_blocking(move || log::open(&path)).await?;
-        // `spawn` returns the same error for a missing binary and a missing directory.
+        // Check the working directory first, because `spawn` returns the same error for a missing
+        // binary and a missing directory.
         let path = launch.working_dir.clone();
         let pin = move || path.metadata().and(guarded::pin(&path, Access::EXEC_OK));
         let working_dir = run_blocking(pin).await.map_err(io_context(
             "enter the working directory",
             &launch.working_dir,
         ))?;
-        // Another user cannot enter that directory, but can run an open file.
+        // The database's user cannot enter the daemon's private directory. The supervisor therefore
+        // opens a binary there itself, and runs it through the file descriptor.
         let is_other_user = launch.owner.as_ref().is_some_and(|it| it.user != 0);
         let path = (is_private && is_other_user).then(|| program.to_owned());
         let opened = run_blocking(move || path.map(|it| open_for_all(&it)).transpose());

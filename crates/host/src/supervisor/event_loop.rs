@@ -160,6 +160,8 @@ impl SupervisorLoop {
         self.reexec_path
     }
 
+    /// Records where the running database's data is, so that a later start notices an unmounted
+    /// disk.
     async fn record_data_location(&self) {
         if self.database.is_some() {
             let settings = self.settings.clone();
@@ -167,7 +169,7 @@ impl SupervisorLoop {
         }
     }
 
-    /// The signal may have been configured after the database started.
+    /// Reloads the stop signal, because it may have been configured after the database started.
     async fn reload_stop_signal(&mut self) {
         let load_settings = Arc::clone(&self.load_settings);
         if let Ok(settings) = run_blocking(move || load_settings()).await {
@@ -297,6 +299,8 @@ impl SupervisorLoop {
         self.set_database(None).await;
         let uptime = Duration::from_millis(exit.uptime_ms);
         let requested = exit.stop_requested;
+        // A database that stopped cleanly on request has saved its data, so its next start need not
+        // be held.
         if requested && exit.signal.is_none() {
             self.leader_guard.release().await;
         }
@@ -347,6 +351,7 @@ impl SupervisorLoop {
     /// daemon requested the start, and `None` for an automatic one.
     async fn start(&mut self, launch_config: Option<LaunchConfig>) -> Outcome {
         self.start_at = None;
+        // A crashed leader could overwrite newer data on its followers. Log each reason once.
         if let Some(why) = self.leader_guard.check().await {
             if self.problem.replace(why.clone()).as_ref() != Some(&why) {
                 tracing::error!("{why}");
@@ -425,10 +430,14 @@ impl SupervisorLoop {
         launch_config: Option<LaunchConfig>,
     ) -> anyhow::Result<()> {
         let launch = self.select_launch(&program.digest, launch_config).await;
+        // Record the binary before it opens the data. After a power loss, the supervisor must not
+        // fall back to an older one that cannot read what this one wrote.
         let earlier = self.state.last_binary.replace(program.digest);
         if earlier != Some(program.digest) && !start_lock::is_locked(&self.settings.install()) {
             self.state_file.write(self.state.clone()).await;
         }
+        // A fallback binary is stored in the daemon's private directory, unless it is a multi-file
+        // release.
         let is_private = program.fallback_reason.is_some() && self.settings.release_link.is_none();
         let log = &self.settings.log;
         let database = DatabaseProcess::start(&program.path, is_private, &launch, log).await;

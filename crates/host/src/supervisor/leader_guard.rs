@@ -1,8 +1,10 @@
-//! Holds the start of a database that exited as its group's leader, if that start would overwrite
-//! newer data on its followers.
+//! Holds (delays) the start of a database that exited as its group's leader, if that start would
+//! overwrite newer data on its followers. In a database without elections, it would lead again with
+//! whatever it last saved, and its followers would copy that.
 //!
-//! The daemon keeps `leader.json` while the database leads. The supervisor probes the peers in that
-//! file itself, so the hold also works without the daemon. Deleting the file ends the hold.
+//! The daemon keeps `leader.json` while the database leads. The supervisor, the separate process
+//! that restarts the database, probes the peers in that file itself, so the hold also works without
+//! the daemon. Deleting the file ends the hold.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,7 +31,8 @@ struct LeaderRecord {
 /// The daemon's side, which writes the file.
 pub(crate) struct RoleRecorder {
     path: PathBuf,
-    /// Only a change is written, so that an old probe does not bring back a deleted file.
+    /// The process and the role that were last recorded. Only a change is written, so that an old
+    /// probe does not bring back a file that was deleted to end a hold.
     written: Mutex<Option<(Process, Option<LeaderRecord>)>>,
 }
 
@@ -54,6 +57,7 @@ impl RoleRecorder {
         let record = role.is_leader.then_some(LeaderRecord { peers });
         let current = Some((process, record.clone()));
         let mut written = self.written.lock().await;
+        // Remove the record only once the database has caught up as a follower.
         if *written == current || (!role.is_leader && role.caught_up.is_err()) {
             return;
         }
@@ -89,7 +93,8 @@ impl LeaderGuard {
         self.is_held
     }
 
-    /// Allows the start after a planned stop. The file may predate the plan's handover.
+    /// Deletes the file, to allow the start after a planned stop. The file may still name this
+    /// database as the leader although the plan has handed that role to a peer.
     pub(crate) async fn release(&self) {
         let path = self.path.clone();
         if let Err(error) = run_blocking(move || files::remove_durably(&path)).await {
@@ -113,7 +118,9 @@ impl LeaderGuard {
         ))
     }
 
-    /// Returns `None` if the database may start.
+    /// Returns the steps with which an operator can keep the followers' data, or `None` if the
+    /// database may start. `remove` is the command that ends the hold. An error also holds the
+    /// start.
     async fn way_out(&self, remove: &str) -> anyhow::Result<Option<String>> {
         let (path, load_adapter) = (self.path.clone(), self.load_adapter.clone());
         let record = run_blocking(move || json_file::read(&path)).await;

@@ -1,4 +1,10 @@
-//! Finds the file that the supervisor starts. The `node` crate's `automatic_start` makes the choice.
+//! Finds the database binary that the built-in supervisor starts.
+//!
+//! Normally that is the installed file. If it was replaced or deleted outside a plan, it has passed
+//! no data checks, and may be unable to read the data. The supervisor then falls back to its saved
+//! copy of the binary that last opened the data, or starts nothing. The `node` crate's
+//! `automatic_start` makes that choice from the *allowlist*, the digests that the daemon lets start
+//! automatically.
 
 use std::path::PathBuf;
 
@@ -20,7 +26,11 @@ pub(super) struct AllowedBinary {
     pub fallback_reason: Option<String>,
 }
 
-/// A start that the daemon has requested uses exactly the `expected` binary. Blocking.
+/// Returns the binary to start, or an error that tells the operator what to do. Blocking.
+///
+/// - `expected` is the digest in the daemon's last start request.
+/// - `is_requested` means that the daemon requested this start, so only `expected` may run.
+/// - `last_started` is the binary that last opened the data.
 pub(super) fn select(
     settings: &SupervisorSettings,
     digests: &DigestCache,
@@ -43,7 +53,7 @@ pub(super) fn select(
     let choice = match allowed {
         _ if installed.is_some() && installed == expected => Choice::Installed,
         _ if is_requested => Choice::Wait,
-        // No daemon has seen a healthy database yet.
+        // There is no allowlist until a daemon has seen a healthy database, so any binary may run.
         None => Choice::Installed,
         Some(allowed) => choose(
             installed,
@@ -52,6 +62,7 @@ pub(super) fn select(
             last_started,
         ),
     };
+    // Return the installed binary if it was chosen. Otherwise explain why it cannot run.
     let why = match hashed {
         Ok(digest) if choice == Choice::Installed => {
             return Ok(AllowedBinary {

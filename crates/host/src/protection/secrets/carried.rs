@@ -1,5 +1,16 @@
-//! The file that carries Aegis's secrets and shield settings across a restart. It is encrypted, and no
-//! message of this tool gets its content.
+//! Builds, reads and writes the *export*: the file that carries the secrets in Aegis's vault, and
+//! the settings of its shield (its request filter), across a restart. The file is encrypted, and
+//! its content never appears in a log or an error.
+//!
+//! - `Carried` is the file's content. `Carry` is the separate record of how much was exported, and
+//!   whether the import into the next process is still due.
+//! - `left` lists what the vault holds and an export cannot read, such as its transit keys, or
+//!   every secret while the vault is sealed (locked until an operator enters its passphrase).
+//! - A *merge* adds to an export that has not been imported yet, where any other export replaces
+//!   it.
+//!
+//! If an application sets a secret before its import, the new value wins. After a stop by systemd,
+//! a second file keeps the exported value for an operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -21,6 +32,7 @@ pub(crate) const REPLACED_FILE: &str = "replaced-secrets.json";
 /// The package and the tarball install this script.
 const READ_SCRIPT: &str = "/usr/share/doc/aegis-updates/docs/runbooks/read_export.py";
 
+/// The decrypted content of the export.
 #[derive(Default, Serialize, Deserialize)]
 pub(crate) struct Carried {
     pub secrets: Secrets,
@@ -57,7 +69,8 @@ pub(super) async fn remove(paths: [PathBuf; 2]) -> Result<(), DataError> {
     Ok(run_blocking(move || paths.iter().try_for_each(|it| files::remove_durably(it))).await?)
 }
 
-/// A damaged file counts as missing, which the import reports as a loss.
+/// Reads a JSON file that may hold secrets. A damaged file counts as missing, which the import
+/// reports as a loss.
 pub(super) async fn read<T: DeserializeOwned + Send + 'static>(
     path: &Path,
 ) -> Result<Option<T>, DataError> {
@@ -87,6 +100,7 @@ impl Carried {
         Self::open(read(&helper.directory.join(FILE)).await?).await
     }
 
+    /// Decrypts a stored export. A missing one is empty.
     pub(super) async fn open(stored: Option<StoredExport>) -> Result<Self, DataError> {
         match stored {
             Some(stored) => run_blocking(move || stored.open()).await,
@@ -102,8 +116,11 @@ impl Carried {
         }
     }
 
-    /// Lets the next export replace one whose key is lost, unless that one has secrets which the vault
-    /// lacks or does not return. `left` is from `read_vault`.
+    /// Returns the `earlier` export, or an empty one if its key is lost and it is no longer needed.
+    /// The next export can then replace it.
+    ///
+    /// It is still needed, and the error is returned, if it has secrets that are not imported yet
+    /// or that the vault does not return. `left` is from `read_vault`.
     pub(super) fn or_obsolete(
         earlier: Result<Self, DataError>,
         carry: &Carry,
@@ -123,7 +140,8 @@ impl Carried {
         }
     }
 
-    /// Returns the export that follows this one, given the result of `read_vault`.
+    /// Returns the export that follows this one, and its description. It takes the secrets from the
+    /// result of `read_vault`, and reads the shield's settings itself.
     pub(crate) async fn renew(
         mut self,
         aegis: &Aegis,
@@ -136,7 +154,8 @@ impl Carried {
             Err(why) => (None, shield_refusal(why, carry.export().has_settings)?),
         };
         match shield {
-            // A release that breaks the shield's routes must not cost its rollback the settings.
+            // Keep the exported settings if the shield cannot be read. A new release may have
+            // broken its routes, and the rollback then needs them.
             None if carry.export().has_settings => {}
             shield => {
                 let earlier = std::mem::replace(&mut self.shield, shield.unwrap_or_default());
@@ -145,12 +164,16 @@ impl Carried {
                 }
             }
         }
+        // If the file has fewer secrets than were exported, it was damaged or deleted. Before their
+        // import, that is a loss.
         let has_shrunk = self.summary().secrets < carry.export().secrets;
         let lost = (mode == ExportMode::Merge && has_shrunk).then(|| VAULT_MODEL.to_owned());
-        // If the vault refuses to be read, an earlier export is all that is left of it.
+        // Drop the earlier secrets, so that deleted ones do not return. They stay in a merge, and
+        // if the vault refuses to be read, because they are then the only copy.
         if mode != ExportMode::Merge && !(is_unread(&left) && carry.export().secrets > 0) {
             (self.secrets, self.replaced) = Default::default();
         }
+        // The vault's current values win. An earlier value that differs moves to `replaced`.
         for (name, value) in secrets.0 {
             if let Some(earlier) = self
                 .secrets
@@ -174,6 +197,7 @@ impl Carried {
     }
 }
 
+/// Whether the vault refused to return its secrets.
 fn is_unread(left: &[Loss]) -> bool {
     left.iter()
         .any(|it| matches!(it.amount, Amount::NotServed { .. }))
@@ -193,7 +217,8 @@ pub(super) fn undecryptable(carry: &Carry, mode: ExportMode, why: DataError) -> 
     }
 }
 
-/// Completes an `ExportMode::Probe`, which has read at most one secret. The count only feeds a finding.
+/// Describes what an export would hold, for `ExportMode::Probe`. `read_vault` has read at most one
+/// secret, so the number comes from the vault's status. It is only shown to the operator.
 pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) -> Exported {
     let mut export = Export::default();
     if !secrets.0.is_empty() {
@@ -207,6 +232,7 @@ pub(super) async fn probe(aegis: &Aegis, (secrets, left): (Secrets, Vec<Loss>)) 
     }
 }
 
+/// Saves exported values that newer ones have replaced, so that an operator can still read them.
 pub(super) async fn keep_replaced(
     helper: &Helper,
     key: &ExportKey,
@@ -240,6 +266,7 @@ pub(crate) fn add_replaced(
     Ok(json_file::write(path, &key.encrypt(&replaced)?)?)
 }
 
+/// Returns the advice for the operator while the file of replaced secrets exists.
 pub(super) fn replaced_problem(helper: &Helper) -> Option<String> {
     let path = Some(helper.directory.join(REPLACED_FILE)).filter(|it| it.exists())?;
     Some(format!(
@@ -273,13 +300,16 @@ fn shield_refusal(why: DataError, had_settings: bool) -> Result<Option<DataError
 /// Whether reading the secrets begins with a new login.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Login {
-    /// Shows that the import will be able to log in.
+    /// Logs in again, which proves that the import will be able to log in too.
     Repeat,
-    /// For a reader that may run every second, because Aegis limits the rate of logins.
+    /// Uses the current session. For a reader that may run every second, because Aegis limits the
+    /// rate of logins.
     Reuse,
 }
 
-/// Returns the secrets, and what the vault holds apart from them.
+/// Returns the secrets, and the losses that an export cannot prevent: the transit keys, which
+/// cannot be read, or everything if the vault refuses the request. Fails if its status cannot be
+/// read, or after a temporary error.
 pub(super) async fn read_vault(
     aegis: &Aegis,
     mode: ExportMode,

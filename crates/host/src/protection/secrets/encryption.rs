@@ -1,7 +1,10 @@
-//! Encrypts the exports with AES-256-GCM, so that a backup of `node.data_dir` reveals no secret.
+//! Encrypts the *exports*, the files that carry the database's secrets across a restart. It uses
+//! AES-256-GCM, with a key outside `node.data_dir`, so that a backup of that directory reveals no
+//! secret.
 //!
 //! The key is a file on the same host, so this does not protect a stolen disk. No code replaces or
-//! deletes a key. `docs/runbooks/read_export.py` reads the same format. All functions block.
+//! deletes a key, because an export may still need it. `docs/runbooks/read_export.py` reads the
+//! same format. All functions block.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -23,6 +26,7 @@ const KEY_BYTES: usize = 32;
 /// Where a node stores the key for its next export.
 #[derive(Debug, Clone)]
 pub(crate) struct ExportKey {
+    /// In `KEY_DIRECTORY`. It is used if that directory exists and the key can be read or created.
     preferred: PathBuf,
     /// Beside the database's binary. Every daemon that can install a release can write there.
     fallback: PathBuf,
@@ -31,13 +35,16 @@ pub(crate) struct ExportKey {
 /// An encrypted JSON document.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Encrypted {
-    /// Lets the document outlast a change of the node's configuration.
+    /// The path of the key, so that the document still opens after the node's configuration
+    /// changes.
     key_file: PathBuf,
     /// The nonce, the encrypted text and the tag, in Base64.
     ciphertext: String,
 }
 
 impl ExportKey {
+    /// Derives the key's paths. `data_checks` is the directory of the exports, inside
+    /// `node.data_dir`.
     pub(crate) fn of(data_checks: &Path, install: &Install) -> Self {
         let data_dir = files::parent(data_checks);
         let mut name = data_dir.file_name().unwrap_or_default().to_owned();
@@ -62,12 +69,14 @@ impl ExportKey {
         })
     }
 
+    /// Returns the first usable key and its path.
     fn load(&self) -> Result<(&Path, RandomizedNonceKey), DataError> {
         if let Ok(key) = load_or_create(&self.preferred) {
             return Ok((self.preferred.as_path(), key));
         }
         match load_or_create(&self.fallback) {
             Ok(key) => Ok((self.fallback.as_path(), key)),
+            // A retry cannot fix a directory that is not writable, or a damaged key (no OS error).
             Err(error) if error.is_not_writable() || error.source.raw_os_error().is_none() => {
                 Err(DataError::unavailable(files::describe(error)))
             }
@@ -106,8 +115,9 @@ fn load_or_create(path: &Path) -> Result<RandomizedNonceKey, files::Error> {
         .map_err(|_| io_context("use the key", path)(io::ErrorKind::InvalidData.into()))
 }
 
-/// The daemon and the stop unit may both do this at once. Unlike a rename, a hard link fails if its
-/// target exists, so both use the first key.
+/// Creates a random key, unless one exists. The daemon and the export at a shutdown may both do
+/// this at once. Unlike a rename, a hard link fails if its target exists, so both use the first
+/// key.
 fn create(path: &Path) -> Result<(), files::Error> {
     let mut bytes = [0; KEY_BYTES];
     let filled = aws_lc_rs::rand::fill(&mut bytes).map_err(io::Error::other);

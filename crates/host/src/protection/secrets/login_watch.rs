@@ -1,5 +1,8 @@
-//! Notices when the database stops accepting the host's login. No export can read the secrets then, so
-//! a reboot would erase them.
+//! Notices when the database stops accepting the host's login, so that `status` can warn about it.
+//!
+//! Aegis forgets its secrets when it restarts, so the host exports them before a stop, which needs
+//! a login. After a password change, the next reboot would erase them. The login is checked only
+//! while the running process has such secrets, which the `Carry` records.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -54,7 +57,9 @@ impl LoginWatch {
     }
 }
 
-/// Whether the running process has secrets that only an export carries across its exit.
+/// Whether the running process (the holder) has secrets that only an export carries across its
+/// exit. The vault's files show that, or a count if the database has no data directory
+/// (`volatile`).
 fn needs_export(carry: &Carry) -> bool {
     let has_secrets = carry
         .holder()

@@ -1,4 +1,7 @@
-//! Carries Aegis's secrets and shield settings across a restart, which forgets them.
+//! Carries the secrets in Aegis's vault, and the settings of its shield (its request filter),
+//! across a restart, which forgets them. The host *exports* them to an encrypted file, and
+//! *imports* them into the next process. The stored `Carry` records what was exported, and whether
+//! its import is due.
 //!
 //! The secrets are exported at three moments, and at no other:
 //!
@@ -8,11 +11,13 @@
 //! | An operator drains the node, or the vault changes during that drain or while a plan keeps its export | `protection::reboot`, and `CarryStep::RenewExport` | `Secrets::export` |
 //! | systemd is about to stop the database outside a plan | The unit that `stop_unit` creates | `stop_export` |
 //!
-//! Each needs `database.carry_secrets`, a login and an unsealed vault. The last one also needs
+//! Each needs `database.carry_secrets`, a login and an unsealed vault. (A *sealed* vault returns no
+//! secret until an operator enters its passphrase.) The last one also needs
 //! `database.export_at_shutdown`, and omits secrets that Aegis keeps in its own files.
 //!
-//! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if one
-//! is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise `upkeep` does.
+//! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if
+//! one is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise
+//! `upkeep` does.
 
 pub(crate) mod carried;
 pub(crate) mod encryption;
@@ -50,6 +55,8 @@ use super::site::Site;
 use super::state::State;
 use super::state_file::{StateFile, StateGuard};
 
+/// Records the secrets that the running process has had, so that a repeated import does not bring
+/// back one that a client has deleted.
 const PROGRESS_FILE: &str = "imported";
 
 /// Owns the export's files, and the unit that writes one at a shutdown.
@@ -91,7 +98,8 @@ impl Secrets {
         self.stop_unit.is_some()
     }
 
-    /// Implements `DataHost::export`.
+    /// Writes the running database's secrets and settings to the export file, and returns what it
+    /// holds and lacks. `ExportMode::Probe` only finds that out. Implements `DataHost::export`.
     pub(super) async fn export(
         &self,
         state: &StateGuard<'_>,
@@ -102,14 +110,18 @@ impl Secrets {
         }
         let aegis = self.site.adapter.as_aegis()?;
         let helper = &self.site.helper;
+        // A fence means that a plan has shut out the clients and is about to stop the database.
+        // That stop needs no second export by the shutdown unit.
         if let Some(unit) = &self.stop_unit
             && self.site.control().fence().is_some()
         {
             unit.disarm();
         }
-        // A stop that begins during this export writes a newer one, which must stay.
+        // Check now for an export from a stop by systemd. One that appears during this export is
+        // newer, and must stay.
         let replaces_stop_export = stop_export::path(helper).exists();
         let carry = state.records.carry();
+        // A renewal can follow each change of the vault, and Aegis limits the rate of logins.
         let is_renewal = mode == ExportMode::Replace
             && state.records.restart().is_none()
             && !carry.export().is_empty();
@@ -129,7 +141,8 @@ impl Secrets {
             return Ok(probe(aegis, vault).await);
         }
         let (carried, exported) = earlier.renew(aegis, vault, mode, carry).await?;
-        // Its successor would have responded with nothing.
+        // If the process has exited, the responses may have come from its empty successor. They
+        // must not replace a good export.
         if !state.running().is_some_and(ProcessIdentity::is_running) {
             return Err(DataError::failed("the database exited during the export"));
         }
@@ -142,7 +155,8 @@ impl Secrets {
         Ok(exported)
     }
 
-    /// Implements `DataHost::import`.
+    /// Imports these `parts` of the export into the running database, and returns what it has
+    /// imported. Implements `DataHost::import`.
     pub(super) async fn import(
         &self,
         state: &StateGuard<'_>,
@@ -155,10 +169,14 @@ impl Secrets {
         if parts.secrets > 0 {
             let control = self.site.control();
             let fence = control.fence();
+            // Whether clients have been shut out since the import began, so that none can have
+            // written.
             let is_fenced = || fence.is_some() && control.fence() == fence;
             let mut progress = self.import_progress(state).await;
             let import = aegis.import_secrets(&carried.secrets, &mut progress, is_fenced);
             imported = match import.await {
+                // After a reboot, an application may set a secret before its import. The newer
+                // value stays, and the exported one is saved for an operator.
                 Ok(replaced) if state.records.carry().is_from_stop() => {
                     let values = [&carried.replaced, &replaced];
                     keep_replaced(&self.site.helper, &self.key(), values).await
@@ -167,7 +185,8 @@ impl Secrets {
             };
             // The leader must learn of a sealed vault before it takes the next node.
             self.record_import_result(&imported);
-            // A node may return to rotation with a sealed vault, and needs its shield by then.
+            // Stop at any error, except for a sealed vault during a planned restart. That node may
+            // return to rotation while it is sealed, and needs its shield's settings by then.
             if imported != Err(DataError::sealed()) || state.records.restart().is_none() {
                 imported.clone()?;
             }
@@ -186,7 +205,8 @@ impl Secrets {
         imported.map(|()| parts)
     }
 
-    /// Returns what earlier attempts have imported into the running process, under any daemon.
+    /// Returns what earlier attempts have imported into the running process, even before a daemon
+    /// restart.
     async fn import_progress(&self, state: &StateGuard<'_>) -> ImportProgress {
         let Some(run) = state.running().and_then(run_of) else {
             return ImportProgress::default();
@@ -216,6 +236,7 @@ impl Secrets {
         adopted.inspect_err(|why| *self.last_refusal.locked() = Some(why.clone()))
     }
 
+    /// Remembers a refused import for `import_problem`. A success or a temporary error clears it.
     fn record_import_result(&self, result: &Result<(), DataError>) {
         let refusal = result.as_ref().err().filter(|why| !why.is_interruption());
         *self.last_refusal.locked() = refusal.cloned();
@@ -325,6 +346,7 @@ pub async fn unimported_export(helper: &Helper) -> Option<PathBuf> {
     (!is_imported).then_some(path)
 }
 
+/// Returns when the vault's files were last written with secrets in them.
 fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
     aegis::written_unix_ms(inspector(data_dir)?)
 }
@@ -340,7 +362,7 @@ pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryS
 }
 
 /// Whether this daemon was running at that time. Before its start, any number of database processes
-/// may have come and gone, so a file from then does not show which one wrote it (R26).
+/// may have come and gone, so a file from then does not show which one wrote it.
 pub(super) fn is_witnessed(at_unix_ms: &u64) -> bool {
     let own = ProcessIdentity::from_pid(std::process::id()).and_then(run_of);
     own.is_some_and(|it| it.started_unix_ms <= *at_unix_ms)

@@ -1,5 +1,8 @@
 //! Remembers the names of the secrets, so that `doctor` can list those that a restart has lost. Only
 //! the daemon's user can read them, and they never reach the cluster.
+//!
+//! Aegis forgets its secrets when it exits, and after a crash there may be no export to restore
+//! them. The names tell an operator which ones to enter again. No value is stored here.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -40,6 +43,7 @@ fn path(helper: &Helper) -> PathBuf {
     helper.directory.join(FILE)
 }
 
+/// Applies `change` to the stored names, and writes the file only if they have changed.
 async fn update(helper: &Helper, change: impl FnOnce(&mut Names)) -> Result<(), DataError> {
     let path = path(helper);
     let before: Names = carried::read(&path).await?.unwrap_or_default();
@@ -51,7 +55,8 @@ async fn update(helper: &Helper, change: impl FnOnce(&mut Names)) -> Result<(), 
     Ok(run_blocking(move || json_file::write(&path, &after)).await?)
 }
 
-/// Knows whether `describe_lost` has any names. It parses their file only after a change.
+/// Caches whether any lost names are recorded, for `status`. It parses their file only after a
+/// change.
 #[derive(Default)]
 pub(super) struct LostNames {
     modified: Mutex<Option<SystemTime>>,

@@ -1,8 +1,16 @@
-//! Exports the secrets as systemd stops the database outside a plan. `stop_unit` triggers it.
+//! Exports the database's secrets as systemd stops it outside a plan, for example at a reboot.
+//! Aegis forgets them when it restarts. The unit that `stop_unit` creates calls `run` in a separate
+//! process.
 //!
-//! It needs neither the daemon nor a quorum, so it leaves the daemon's state alone. It writes the
-//! export and the `Carry` that describes it to one file, which the daemon adopts once that process
-//! has exited.
+//! That process needs neither the daemon nor a quorum, so it does not change the daemon's state. It
+//! writes `stopped.json`, with the encrypted secrets and a `Carry`, the record of what was exported
+//! and from which database process (the *holder*).
+//!
+//! The daemon later handles that file in one of two ways:
+//!
+//! - If the holder has exited, `adopt` moves the content into the daemon's own export and state.
+//! - If the stop was cancelled or left the holder running (*spared* it), `discard_if_spared`
+//!   deletes it.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -58,7 +66,7 @@ async fn read(helper: &Helper) -> Result<Option<Stopped<StoredExport>>, DataErro
     carried::read(&path(helper)).await
 }
 
-/// Keeps the export and its adoption apart.
+/// Takes the file lock that keeps the daemon from adopting or deleting the file during an export.
 async fn lock(helper: &Helper) -> Result<File, DataError> {
     let directory = helper.directory.clone();
     Ok(run_blocking(move || lock_in(&directory)).await?)
@@ -97,8 +105,11 @@ pub async fn find_obstacle(aegis: &Aegis, helper: &Helper) -> Option<String> {
     }
 }
 
-/// Does nothing unless the database runs, and systemd is about to stop it. After a failure, the
-/// daemon reports the loss as it does after a crash. Blocks briefly.
+/// Exports the secrets if the database runs and systemd is about to stop it. Blocks briefly.
+///
+/// Clients can still write, so it exports several times: before and after the local applications
+/// have stopped, again to see whether the secrets still change, and again if one changed during the
+/// export. After a failure, the daemon reports the loss as it does after a crash.
 pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), DataError> {
     let process = proc::find_database(install, port).and_then(ProcessIdentity::from_pid);
     let Some((process, launch)) = process.and_then(|it| Some((it, Launch::from_pid(it.pid)?)))
@@ -143,7 +154,9 @@ struct Attempt {
     is_outdated: bool,
 }
 
-/// Writes the export. The clients count as quiet only if the secrets equal `earlier`.
+/// Writes the export once. `earlier` are the secrets of the previous attempt. If they are
+/// unchanged, the carry records that clients were quiet, which is evidence that the export is
+/// complete.
 async fn export(
     catalog: &Catalog,
     key: &ExportKey,
@@ -157,11 +170,13 @@ async fn export(
         helper,
     } = catalog;
     let (aegis, _lock) = (adapter.as_aegis()?, lock(helper).await?);
+    // Continue from an earlier export at a stop that the daemon has not adopted, or else from the
+    // daemon's own state.
     let (mut carry, carried) = match read(helper).await? {
         Some(stopped) => (stopped.carry, Carried::open(stopped.carried).await),
         None => {
             let mut carry = State::load(helper).await?.records.carry().clone();
-            // The daemon reports these itself.
+            // The daemon's state already has these losses, and they must not be reported twice.
             carry.clear_losses();
             (carry, Carried::read(helper).await)
         }
@@ -175,6 +190,7 @@ async fn export(
     let memory = memory.unwrap_or(MemoryState::without_files(run));
     carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
     let mode = carry.export_mode();
+    // If the database reads its secrets back from its own files, export only the shield's settings.
     let keeps_secrets = aegis.keeps_secrets(launch, directory.as_deref()).await;
     let vault: (Secrets, _) = match keeps_secrets {
         true => Default::default(),
@@ -188,11 +204,14 @@ async fn export(
         false => Activity::Busy,
     };
     carry.record_stop_export(&exported, memory, activity)?;
+    // Without a data directory, the stop erases every record. Note which kinds of data had any, so
+    // that the daemon can report them.
     if directory.is_none()
         && let Ok(Some(models)) = timeout(COUNT_TIMEOUT, volatile::models(adapter, launch)).await
     {
         carry.record_volatile(models)?;
     }
+    // The responses may have come from an empty successor, and must not replace a good export.
     if !process.is_running() {
         return Err(has_exited());
     }
@@ -206,6 +225,7 @@ async fn export(
     })
 }
 
+/// Deletes the file, and any unfinished write of it.
 pub(super) async fn discard(helper: &Helper) -> Result<(), DataError> {
     carried::remove(carried::with_unfinished(path(helper))).await
 }
@@ -238,7 +258,8 @@ pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), DataError> 
     Ok(())
 }
 
-/// Makes the export of a process that has exited the daemon's own. Safe to repeat.
+/// Moves the export of a process that has exited into the daemon's own export file and state. The
+/// file is deleted last, so this is safe to repeat after a crash.
 pub(super) async fn adopt(
     helper: &Helper,
     key: ExportKey,

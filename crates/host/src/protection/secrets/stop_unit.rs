@@ -1,6 +1,11 @@
-//! The transient unit whose `ExecStop=` runs `stop_export` before systemd stops the database.
+//! Manages the transient systemd unit that exports the database's secrets at a shutdown. Aegis
+//! forgets them when it restarts.
 //!
-//! The daemon creates it for the unit in which the process really runs. That is often a login session
+//! The unit runs nothing while it is active. It is `PartOf=` and `After=` the database's units, so
+//! systemd stops it first, and its `ExecStop=` runs `stop_export` while the database still serves.
+//! To *arm* it is to create it.
+//!
+//! The daemon ties it to the units in which the process really runs. That is often a login session
 //! until the first reboot, even if PM2 has a startup unit. The database's units never refer to this
 //! one, so it can neither delay nor fail their start.
 
@@ -20,11 +25,14 @@ use tokio::time::Instant;
 pub const TIME_LIMIT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
+/// Creates and removes one node's unit.
 pub struct StopUnit {
     node: String,
     /// The `systemd-run` command line.
     prefix: Vec<OsString>,
+    /// The command line of `ExecStop=`.
     export: Vec<OsString>,
+    /// When the creation last failed. The next attempt waits for `RETRY_DELAY`.
     failed_at: Mutex<Option<Instant>>,
 }
 
@@ -49,7 +57,8 @@ pub fn exists(node: &str) -> bool {
     unit_file(node).exists()
 }
 
-/// This exports nothing, because the database is not stopping.
+/// Stops the unit, which removes it. Its `ExecStop=` runs, but exports nothing unless the database
+/// is stopping too.
 pub async fn remove(node: &str) -> Result<(), ManagerError> {
     if !exists(node) {
         return Ok(());
@@ -97,12 +106,15 @@ impl StopUnit {
         })
     }
 
+    /// Creates the unit for the database's `owners`, or replaces one that has other settings.
     async fn create(
         &self,
         owners: Result<OwningUnits, ManagerError>,
     ) -> Result<Arming, ManagerError> {
         let owners = owners?;
         let units = owners.names().join(" ");
+        // The description includes a digest of the settings, which shows whether an existing unit
+        // is current.
         let settings =
             Digest::of(format!("{:?}", (&units, &self.prefix, &self.export)).as_bytes()).short();
         let description = format!(
@@ -113,6 +125,7 @@ impl StopUnit {
         {
             return Ok(Arming::Settled);
         }
+        // systemd is starting or stopping one of the database's units.
         if owners.jobs().await?.any {
             return Ok(Arming::Postponed);
         }
@@ -122,6 +135,7 @@ impl StopUnit {
             format!("Description={description}"),
             format!("After=network.target {units}"),
             format!("PartOf={units}"),
+            // With `-`, a failed export does not mark the unit as failed.
             format!("ExecStop=-{export}"),
             format!("TimeoutStopSec={}", TIME_LIMIT.as_secs() + 3),
             "KillSignal=SIGKILL".to_owned(),

@@ -1,5 +1,9 @@
-//! Keeps track of what a restart outside a plan would lose, so that the loss can be reported once the
-//! process is gone.
+//! Records which *models* (kinds of data, such as `sql`) have records in a database that runs
+//! without a data directory. Such data is *volatile*: any restart erases it.
+//!
+//! After a crash, nothing is left to count. The host therefore counts while the process runs, and
+//! stores the result in the *carry*, its record of the *holder* (the process that has the data).
+//! Once that process is gone, the host reports those models as lost.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,18 +22,19 @@ use crate::protection::state::State;
 use crate::protection::state_file::StateFile;
 
 const COUNT_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause after a count is at least this multiple of its duration.
+/// The time between two routine counts is at least this multiple of a count's duration, so that
+/// counting a large database adds little load.
 const COUNT_PAUSE_FACTOR: u32 = 100;
 
 /// Counts one process of a database without a data directory, as rarely as its changes allow.
 #[derive(Default)]
 pub(super) struct VolatileWatch {
     next_count: Option<Instant>,
-    /// `Aegis::totals` at the last count.
+    /// The database's cheap overall totals at the last count. A change triggers a count at once.
     totals: Option<[u64; 5]>,
 }
 
-/// Returns the models that have records, for a database without a data directory.
+/// Returns the models that have records, or `None` if the count failed.
 pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSet<String>> {
     let context = Context {
         server: Server::Live {
@@ -43,9 +48,11 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
     };
     match adapter.count(&context, async { Ok(None) }).await {
         Ok((reading, _)) => {
+            // What would be lost against an empty database is everything that has records.
             let losses = reading.losses(&Reading::default()).into_iter();
             let mut models: BTreeSet<_> = losses.map(|loss| loss.model).collect();
-            // Each start creates this user again.
+            // Each start creates the administrator from the environment, so a restart does not lose
+            // it.
             if launch.environment.contains_key("AEGIS_ADMIN_USERNAME")
                 && reading.total("users") == Some(1)
             {
@@ -76,7 +83,8 @@ impl VolatileWatch {
             return Ok(());
         };
         let in_memory = site.adapter.models_in_memory();
-        // Once a stored model has records, any restart raises the alarm.
+        // The totals only serve to notice the first records quickly. Once a model other than the
+        // exportable ones in memory has records, any restart is reported as a loss, so skip them.
         let totals = match holder.volatile().is_subset(&in_memory) {
             true => site.adapter.as_aegis()?.totals().await,
             false => None,
@@ -87,7 +95,8 @@ impl VolatileWatch {
         let models = models(&site.adapter, launch).await;
         self.next_count = Some(began + COUNT_INTERVAL.max(began.elapsed() * COUNT_PAUSE_FACTOR));
         let mut current = state_file.lock().await?;
-        // A successor would have responded with nothing.
+        // Discard the count if the process has exited meanwhile. The response may have come from
+        // its empty successor, and would erase the record of what was lost.
         let process = running_holder(current.records.carry());
         let is_same = process.is_some() && process == running_holder(carry);
         let Some(models) = models.filter(|_| is_same) else {
@@ -99,7 +108,7 @@ impl VolatileWatch {
         drop(current);
         self.totals = totals;
         if has_secrets {
-            // The names only improve a report.
+            // The secrets' names only add detail to the report of a loss, so a failure is ignored.
             let _ = names::record_held(site).await;
         }
         Ok(())

@@ -1,8 +1,12 @@
-//! Tracks what exists only in the memory of the database's process, such as Aegis's secrets.
+//! Tracks what exists only in the memory of the database's process: the secrets in Aegis's vault,
+//! and the settings of its shield (its request filter).
 //!
-//! The host exports it before a stop and imports it into the next process. The export stays until
-//! the plan ends, so it also survives a release that crashes during the soak, and is renewed whenever
-//! the vault changes. The values never reach this crate.
+//! The host *exports* that data to a file before a stop, and *imports* it into the next process.
+//! The export stays until the plan ends, so it also survives a new release that crashes soon after
+//! its start, and is renewed whenever the vault changes.
+//!
+//! `Carry` is the state machine that records this. This file has its inputs and results. They hold
+//! only counts and times: the secrets themselves never reach this crate.
 
 mod state;
 mod stored;
@@ -48,9 +52,12 @@ impl Run {
     }
 }
 
-/// What a host can tell about the database's memory without a login.
+/// What a host can tell about the database's secrets without a login. Aegis writes its vault to a
+/// file at each change, even if it never reads that file back, so the file's time shows which
+/// process had secrets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct MemoryState {
+    /// The running process, if there is one.
     pub run: Option<Run>,
     /// When any process last changed its secrets. `None` if it had none afterwards.
     pub written_unix_ms: Option<u64>,
@@ -59,10 +66,12 @@ pub struct MemoryState {
     pub emptied_unix_ms: Option<u64>,
 }
 
+/// What an export does with the existing export file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExportMode {
     /// Only finds out what can and cannot be exported.
     Probe,
+    /// Overwrites the existing export.
     Replace,
     /// Also keeps what only the existing export has, because that has not been imported.
     Merge,
@@ -72,6 +81,7 @@ pub enum ExportMode {
 /// them for a moment after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Activity {
+    /// Two consecutive exports found the same secrets.
     Quiet,
     /// They were changing secrets, or the host had no time to rule that out.
     Busy,
@@ -85,6 +95,7 @@ pub struct Export {
     pub has_settings: bool,
 }
 
+/// The result of an export.
 #[derive(Debug, Clone, Default)]
 pub struct Exported {
     pub export: Export,
@@ -92,11 +103,13 @@ pub struct Exported {
     pub left: Vec<Loss>,
     /// Why the process's current shield settings are not in the export.
     pub settings_refusal: Option<DataError>,
-    /// The models of which the earlier export, whose import was due, no longer had everything.
+    /// The kinds of data that a merge found to be incomplete in the earlier export, for example
+    /// because its file was damaged. That export had not been imported, so they are lost.
     pub lost: BTreeSet<String>,
 }
 
 impl MemoryState {
+    /// Returns the state of a database whose vault files do not exist or cannot be inspected.
     pub const fn without_files(run: Option<Run>) -> Self {
         Self {
             run,

@@ -1,4 +1,15 @@
-//! The states of the carry, and what each one implies.
+//! Defines `Carry`, the stored record with which a host keeps the database's secrets across a
+//! restart, and the queries on it. `transitions` changes it.
+//!
+//! Aegis normally forgets its secrets when it exits. The host *exports* them to a file before a
+//! stop, and *imports* them into the next process.
+//!
+//! - The *holder* is the database process that has the secrets.
+//! - A *debt* is the work that a holder's exit leaves: an import, an inquiry, or both.
+//! - An *inquiry* finds out whether secrets that the export lacks were lost. Until it ends, the
+//!   carry is *in doubt*.
+//! - A *model* is a kind of data, such as `vault`.
+//! - The *ledger* is the host's durable record, from which losses are reported to the cluster.
 
 use std::collections::BTreeSet;
 
@@ -9,16 +20,17 @@ use super::{Activity, Export, ExportMode, MemoryState, Run};
 use crate::data::fence::Fence;
 use crate::data::status::{LossCause, LostData};
 
-/// Who has the database's memory, and what the next process must still get.
+/// Which process has the secrets, and what the next process must still get.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub enum Carry {
     /// No process is known, and none has left anything behind.
     Vacant(Contents),
-    /// The holder has everything.
+    /// The holder has all the secrets, and no import is due.
     Held(Contents, Holder),
-    /// A holder has exited, and its successor may lack what it had. That successor becomes the
-    /// holder early if it is exported in turn, or if its import must wait.
+    /// A holder has exited, and the next process may lack its secrets. That process becomes the
+    /// holder before the debt is settled if its own secrets are exported, or if its import must
+    /// wait.
     Owed(Contents, Debt, Option<Holder>),
 }
 
@@ -30,18 +42,21 @@ pub enum Debt {
     /// The holder had changes that are not in the export. They are lost unless the next process finds
     /// them in the files.
     Inquiry,
+    /// There is an export to import, but the holder may have had newer changes.
     InquiryAndImport,
 }
 
-/// What outlasts each holder.
+/// The part of the carry that stays when the holder changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Contents {
+    /// What the export file holds. Empty if there is none.
     pub(super) export: Export,
     /// The holder had more than the export when it was last seen.
     pub(super) is_export_partial: bool,
     /// The export was made as systemd stopped a holder, and is not imported yet.
     pub(super) is_from_stop: bool,
-    /// The process to which the import that is due may have written already.
+    /// The process into which an unfinished import has begun. Its secrets may come from that
+    /// import, and not from a client.
     pub(super) import_target: Option<Run>,
     /// The database's version and settings keep its secrets in its files.
     pub(super) keeps_secrets: bool,
@@ -49,7 +64,7 @@ pub struct Contents {
     pub(super) lost: BTreeSet<String>,
     /// The inquiry concerns only changes after a complete export, and there may have been none.
     pub(super) doubts_only_recent_changes: bool,
-    /// Like `lost`, for the models that may lack only such changes.
+    /// Like `lost`, for the models that were exported and may lack only the changes since then.
     pub(super) outdated: BTreeSet<String>,
 }
 
@@ -57,12 +72,16 @@ pub struct Contents {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     pub(super) run: Run,
+    /// When this process had last written its vault's files, or `None` if it had stored no secret.
     pub(super) written_unix_ms: Option<u64>,
+    /// The period in which clients were shut out, if any. While it lasts, no client can change a
+    /// secret.
     pub(super) fence: Option<Fence>,
     /// The models in which a process without a data directory was last seen to have records.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) volatile: BTreeSet<String>,
-    /// Set if it was exported as systemd stopped it.
+    /// Whether clients were changing secrets, if the export was made as systemd stopped this
+    /// process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) at_stop: Option<Activity>,
     /// It is the holder only because its import must wait.
@@ -161,7 +180,8 @@ impl Carry {
         lost.union(outdated).map(describe).collect()
     }
 
-    /// An export that is still due is merged into the next.
+    /// Returns the mode of the next export. An export that has not been imported holds the only
+    /// copy of its secrets, so it is merged and not replaced.
     pub const fn export_mode(&self) -> ExportMode {
         match self.is_import_due() {
             true => ExportMode::Merge,
@@ -177,7 +197,8 @@ impl Carry {
         })
     }
 
-    /// Whether the holder has changed no secret since the export.
+    /// Whether the export has all of the holder's secrets: it was complete, and none has changed
+    /// since.
     pub fn is_export_current(&self, memory: MemoryState) -> bool {
         self.export().secrets > 0
             && !self.contents().is_export_partial

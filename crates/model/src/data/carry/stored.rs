@@ -1,4 +1,8 @@
-//! The flat form in which a `Carry` is stored.
+//! Converts a `Carry`, the record of the database's exported secrets, to and from its stored form.
+//!
+//! In memory it is an enum, so that each state has only its own data. The file keeps the flat
+//! fields that earlier releases wrote, and every field has a default, so that their files still
+//! open.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +11,17 @@ use serde::{Deserialize, Serialize};
 use super::state::{Carry, Contents, Debt, Holder};
 use super::{Export, Run};
 
+/// `holder`, `is_import_due` and `may_have_lost` select the variant. `Contents` documents the rest.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
+    /// The database process that has the secrets.
     holder: Option<Holder>,
     export: Export,
     is_export_partial: bool,
+    /// The export must still be imported into a process.
     is_import_due: bool,
+    /// A process has exited with secrets that the export may lack. See `Debt::Inquiry`.
     may_have_lost: bool,
     lost: BTreeSet<String>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]

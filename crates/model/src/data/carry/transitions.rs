@@ -1,5 +1,19 @@
-//! Every change to a `Carry`, in the order in which they happen. One that returns `WrongState` has
-//! changed nothing. The others apply to every state.
+//! Every change to a `Carry`, the record with which a host keeps the database's secrets across a
+//! restart. A method that returns `WrongState` has changed nothing. The others apply to every
+//! state.
+//!
+//! The *holder* is the database process that has the secrets. The usual order is:
+//!
+//! 1. `record_export`: the holder's secrets were written to a file.
+//! 2. `note_exit`: the holder has exited. This leaves a *debt*: an import if there is an export,
+//!    and an *inquiry* if the holder may have had secrets that the export lacks.
+//! 3. `settle_as_kept` or `settle_as_lost`: the inquiry ends.
+//! 4. `begin_import` and `complete_import`: the next process gets the export, and becomes the
+//!    holder.
+//! 5. `drop_export`: the file is no longer needed.
+//!
+//! `memory` has the running process, and the time at which the vault's files were last written. A
+//! `fence` identifies a period in which clients were shut out. A *model* is a kind of data.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +35,7 @@ impl Carry {
         }
     }
 
+    /// Moves to the state with this debt and holder, and keeps the contents.
     fn enter(&mut self, debt: Option<Debt>, holder: Option<Holder>) {
         let contents = std::mem::take(self.contents_mut());
         *self = Self::new(contents, debt, holder);
@@ -48,11 +63,13 @@ impl Carry {
         Ok(())
     }
 
+    /// Records whether the database reads its secrets back from its own files after a restart.
     pub const fn record_keeps_secrets(&mut self, keeps_secrets: bool) {
         self.contents_mut().keeps_secrets = keeps_secrets;
     }
 
-    /// `memory` and `fence` must be from before the export, so that they vouch for no later write.
+    /// Records an export of the running process, and makes that process the holder. `memory` and
+    /// `fence` must be from before the export, so that a write during it counts as a later change.
     pub fn record_export(
         &mut self,
         exported: &Exported,
@@ -80,7 +97,8 @@ impl Carry {
         Ok(())
     }
 
-    /// Continues from the carry that an export at a stop has left, and keeps the unreported losses.
+    /// Replaces this carry with the one that an export at a stop by systemd has written, and keeps
+    /// the unreported losses.
     pub fn adopt(&mut self, from_stop: Self) {
         let earlier = std::mem::replace(self, from_stop);
         let Contents { lost, outdated, .. } = earlier.contents().clone();
@@ -88,7 +106,7 @@ impl Carry {
         self.contents_mut().outdated.extend(outdated);
     }
 
-    /// Records what follows if the holder has exited.
+    /// If the holder has exited, removes it and records the import or the inquiry that is now due.
     pub fn note_exit(&mut self, memory: MemoryState, fence: Option<&Fence>) {
         let has_exited = |it: &&Holder| memory.run.is_none_or(|run| !it.run.is_same_as(run));
         let Some(holder) = self.holder().filter(has_exited) else {
@@ -97,6 +115,8 @@ impl Carry {
         let may_have_had_more = self.may_have_had_more(holder, memory, fence);
         let is_in_doubt = self.is_in_doubt() || may_have_had_more;
         if may_have_had_more {
+            // After a complete export, only the changes since then are in doubt, unless an open
+            // inquiry about an earlier holder already concerns more.
             let had_complete_export =
                 self.export().secrets > 0 && !self.contents().is_export_partial;
             let has_lost_more = self.is_in_doubt() && !self.contents().doubts_only_recent_changes;
@@ -112,10 +132,13 @@ impl Carry {
         memory: MemoryState,
         fence: Option<&Fence>,
     ) -> bool {
-        // The files' time is missing without a data directory, and the next process can replace it.
+        // The files' time cannot show the holder's last write if the next process has overwritten
+        // it, or if there is none, as without a data directory.
         let lacks_file_time =
             memory.is_in_use() || holder.written_unix_ms.or(memory.written_unix_ms).is_none();
         if self.export().secrets > 0 {
+            // Without that time, rely on what an export at a stop saw the clients do. In any other
+            // case, the export is complete if the files are unchanged or clients were shut out.
             match holder.at_stop.filter(|_| lacks_file_time) {
                 Some(Activity::Busy) => true,
                 Some(Activity::Quiet) => self.contents().is_export_partial,
@@ -124,16 +147,20 @@ impl Carry {
                 }
             }
         } else if let Some(seen_unix_ms) = holder.written_unix_ms {
-            // The host saw secrets. A crash can empty the file, and the next process can replace it, so
-            // only the holder's own deletion outweighs that record (R26).
+            // No secret was exported, and the host saw that the holder had some. A crash can empty
+            // the vault's file, and the next process can replace it. The secrets therefore count as
+            // present unless the holder itself is known to have deleted them.
             !memory.was_emptied_since(seen_unix_ms)
         } else {
+            // The host saw no secret. The holder had some if the files were written after its
+            // start, and not by the next process.
             !memory.is_in_use() && memory.written_since_start_of(holder.run).is_some()
         }
     }
 
-    /// Like `note_exit`, outside a planned restart. No operator has then accepted the loss of the
-    /// volatile models. `exportable` are those that an export holds.
+    /// Like `note_exit`, outside a planned restart. A holder without a data directory loses all its
+    /// records, and no operator has accepted that, so this records the loss. The `exportable`
+    /// models are exempt if the export has secrets.
     pub fn note_unplanned_exit(
         &mut self,
         memory: MemoryState,
@@ -152,6 +179,7 @@ impl Carry {
     }
 
     /// Ends the inquiry: the running process has read its predecessor's secrets from the files.
+    /// Only the export's settings remain to be imported.
     pub fn settle_as_kept(&mut self) -> Result<(), WrongState> {
         self.end_inquiry(self.is_import_due() && self.export().has_settings)?;
         // The older export would bring back secrets that were deleted since.
@@ -228,12 +256,13 @@ impl Carry {
         Ok(())
     }
 
-    /// Follows a running process to which nothing is owed.
+    /// Records the running process as the holder, if no import or inquiry is due.
     pub fn resume(&mut self, memory: MemoryState, fence: Option<Fence>) -> Result<(), WrongState> {
         if self.debt().is_some() {
             return Err(WrongState::MemoryOwed);
         }
-        // The holder's record must stay as old as the export, to show the changes since.
+        // While there is an export, keep the holder's write time from that export. A newer time
+        // would hide the changes since then.
         if self.holder().is_none() || self.export().is_empty() {
             self.follow(memory, fence);
         }
@@ -250,7 +279,7 @@ impl Carry {
         Ok(())
     }
 
-    /// Forgets the losses, once something else has them.
+    /// Forgets the losses. The caller must have passed them on to be reported.
     pub fn clear_losses(&mut self) {
         self.contents_mut().lost.clear();
         self.contents_mut().outdated.clear();
@@ -260,7 +289,7 @@ impl Carry {
 /// How an import has ended.
 #[derive(Debug, Default)]
 pub struct Imported {
-    /// The models of which the export's file no longer had everything.
+    /// The models for which the export file had fewer records than were exported, as after damage.
     pub lost: BTreeSet<String>,
     /// Clients may have written before the import, so the process has more than the export.
     pub follows_client_writes: bool,

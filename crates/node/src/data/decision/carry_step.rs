@@ -1,6 +1,12 @@
-//! Chooses what a host does about the secrets between planned restarts.
+//! Chooses what a host does about the database's secrets between planned restarts. A host repeats
+//! this decision every second.
 //!
-//! The *holder* is the process whose exit loses the secrets. A host repeats this decision every second.
+//! Aegis forgets the secrets in its vault when it restarts. The host therefore *exports* them to an
+//! encrypted file before a stop, and *imports* them into the next process.
+//!
+//! - The *holder* is the database process that has the secrets, and whose exit loses them.
+//! - The *carry* is the host's record of the holder, the export, and any import that is due.
+//! - A *plan* is an operation on the cluster, such as a rolling update or the drain of a node.
 
 use aegis_updates_model::data::Carry;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
@@ -18,6 +24,7 @@ pub enum PlanActivity {
 }
 
 impl PlanActivity {
+    /// `intent` is what the leader currently wants this node to do.
     pub fn of(is_plan_active: bool, intent: Option<&Intent>) -> Self {
         match intent {
             _ if !is_plan_active => Self::Idle,
@@ -27,6 +34,7 @@ impl PlanActivity {
     }
 }
 
+/// What the host observes, in addition to the stored `Carry`.
 #[derive(Debug, Clone, Copy)]
 pub struct CarryFacts {
     pub plan: PlanActivity,
@@ -43,8 +51,11 @@ pub struct CarryFacts {
 }
 
 impl CarryFacts {
-    /// Whether an export must stay on disk after its import. A plan keeps it for a crash, and so does a
-    /// node that the plan leaves unhealthy. An export from a stop does not wait for the cluster's state.
+    /// Whether an export must stay on disk after its import.
+    ///
+    /// It stays during a plan, and while a plan has left the node unhealthy, because the database
+    /// may then crash and need it again. It also stays until the host knows whether a plan is
+    /// active, unless it was made at a stop by systemd, which happens outside a plan.
     pub const fn needs_export(&self) -> bool {
         match self.plan {
             PlanActivity::Unknown => !self.is_export_from_stop,
@@ -56,10 +67,12 @@ impl CarryFacts {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CarryStep {
+    /// Do nothing until the process that systemd is stopping has exited.
     Wait,
-    /// Record the holder's exit before its successor overwrites the evidence, and report any loss.
+    /// Record the holder's exit, and report any loss. This is urgent, because the next process
+    /// overwrites the vault's files, whose times show whether the holder had secrets.
     Recover,
-    /// Once a process serves, give it what it is owed, and make it the holder.
+    /// Once a process serves, import the export if that is due, and make that process the holder.
     Import,
     /// Export again, so that a crash neither loses a new secret nor revives a revoked one. Clients that
     /// bypass the load balancer can also write to a drained node.
@@ -75,6 +88,7 @@ pub enum CarryStep {
 /// Returns the next step. The first condition that applies decides.
 pub fn next_carry_step(carry: &Carry, facts: &CarryFacts) -> CarryStep {
     let has_holder_exited = carry.holder().is_some() && !facts.is_holder_running;
+    // The carry is in doubt if an exited holder may have had secrets that the export lacks.
     let is_owed = carry.is_import_due() || carry.is_in_doubt();
     let keeps_export = facts.plan == PlanActivity::DrainsNode
         || (facts.needs_export() && !carry.export().is_empty());

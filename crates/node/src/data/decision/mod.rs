@@ -1,13 +1,23 @@
 //! Decides what happens to a node's data before a binary starts: nothing, a restore, a conversion
-//! or a refusal. Every update, restart, retry and rollback comes here.
+//! or a refusal. Every update, restart, retry and rollback comes here. The functions are pure. If
+//! one lacks a fact, it returns a `Stop` that asks for it, and the caller decides again.
 //!
-//! The module for the task's `RestoreChoice` proposes a start and lists its losses. Every proposal
-//! then passes `require_consent`, which refuses it unless `Consent::check` allows each of its losses.
-//! An automatic rollback accepts no loss, so it proceeds only if it keeps everything. The exception is
-//! a database without a data directory: see `without_directory`.
+//! - A *model* is a kind of data, such as `sql`, `documents` or `vault`.
+//! - The *target* is the binary to start, and the *writer* is the one that last ran on the files.
+//! - A *trial* runs binaries on a private copy of the data, to find out what they can read.
+//! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 //!
-//! `--accept-loss` covers the models that it names (`DataPolicy::accepts`). If it names `other-files`,
-//! it also covers `Layout::in_other_files`. `Facts::consent_covers` tests for both.
+//! `decide` has three steps:
+//!
+//! 1. The module for the task's `RestoreChoice` proposes a start and lists its losses.
+//! 2. `add_common_losses` adds what any restart can lose, such as the secrets in memory.
+//! 3. `require_consent` refuses the proposal unless the consent covers each loss.
+//!
+//! An automatic rollback (`DataPolicy::recovery`) has no consent, so it proceeds only if it keeps
+//! everything. The exception is a database without a data directory: see `without_directory`.
+//!
+//! `--accept-loss` covers the models that it names. `other-files` also covers the models in
+//! `Layout::in_other_files`. `Facts::consent_covers` tests for both.
 
 pub(super) mod after_crash;
 pub mod carry_step;
@@ -65,7 +75,8 @@ pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreCho
 /// Returns the permission to start, a fact that is still needed, or the reason to refuse.
 pub(crate) fn decide(facts: &Facts) -> Result<Start, Stop> {
     match propose(facts).and_then(|proposal| add_common_losses(facts, proposal)) {
-        // This refusal would advise skipping the check that has just seen a loss.
+        // `NotRehearsed` advises `--skip-rehearsal`. If a trial has already found fewer records
+        // than expected, that would skip the check that has just seen a loss.
         Err(Stop::Objection(Objection::NotRehearsed(why))) if facts.has_seen_shortfall() => {
             Err(Objection::Failed(why).into())
         }
@@ -87,6 +98,7 @@ pub(super) fn decide_manual_stop(facts: &Facts) -> Result<Start, Stop> {
         Storage::Directory | Storage::Unknown => Vec::new(),
     };
     let mut decided = require_consent(facts, keep_files(add_exit_losses(facts, erased, None)));
+    // `require_consent` words its refusal for a restart, so reword it for a stop.
     if let Err(Stop::Objection(Objection::WouldLose { action, .. })) = &mut decided {
         *action = match facts.layout.storage {
             Storage::Memory => Action::StopInMemory,
@@ -96,8 +108,8 @@ pub(super) fn decide_manual_stop(facts: &Facts) -> Result<Start, Stop> {
     decided
 }
 
-/// Decides whether a database backup may replace the data. The request gives up the later writes, but
-/// not what ends with the process, which no backup holds.
+/// Decides whether a database backup may replace the data. By requesting it, the operator gives up
+/// the writes since the backup. What exists only in memory is in no backup, so it needs consent.
 pub(super) fn decide_backup_restore(facts: &Facts) -> Result<Start, Stop> {
     require_consent(
         facts,
@@ -114,7 +126,8 @@ fn propose(facts: &Facts) -> Result<Proposal, Stop> {
         RestoreChoice::WholeCopy(copy) => return whole_copy::propose(facts, &copy),
         RestoreChoice::UnreadableModels => rollback::propose(facts)?,
     };
-    // First undo what an unverified binary did. No client has written since, so this loses nothing.
+    // If an unverified binary has run, first undo its changes by restoring the copy from before its
+    // start. Clients have been shut out (fenced) since that copy, so this loses no write.
     if let Situation::Fenced { copy, .. } = &facts.situation {
         proposed.start.restores.insert(0, Restore::everything(copy));
     }
@@ -130,14 +143,15 @@ fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop
     Ok(Proposal { losses, start })
 }
 
-/// Adds what any stop of the running process loses. `survivors` are the models in memory that a trial has kept.
+/// Adds what any stop of the running process loses. `survivors` are the models that normally exist
+/// only in memory, but that a trial has shown to outlast a restart.
 fn add_exit_losses(
     facts: &Facts,
     mut losses: Vec<Loss>,
     survivors: Option<&BTreeSet<String>>,
 ) -> Vec<Loss> {
-    // `Some` means that an export ran, even if it left nothing out. The target then need not read the
-    // models in memory from the files. `lost_with_process` adds what was left out.
+    // If the host has exported the models in memory, it imports them after the start, so the target
+    // need not read them from the files. `lost_with_process` adds what the export left out.
     if facts.left_by_export.is_some() {
         losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
     }
@@ -148,8 +162,11 @@ fn add_exit_losses(
     merge(losses, Vec::from_iter(moved_writes(facts)))
 }
 
-/// Returns the loss that a balancer causes by moving the node's clients (R20). A repair is exempt,
-/// because the clients have already moved, or the node serves them the wrong data.
+/// Returns the loss that a load balancer causes by moving the node's clients to another node. Their
+/// unreplicated writes stay on that node when they return.
+///
+/// A repair (a rollback, a restore, or a restart of unverified data) is exempt, because the clients
+/// have already moved, or the node serves them the wrong data.
 fn moved_writes(facts: &Facts) -> Option<Loss> {
     let task = &facts.task;
     let is_repair = task.is_rollback
@@ -158,11 +175,12 @@ fn moved_writes(facts: &Facts) -> Option<Loss> {
     (facts.moves_clients && !is_repair).then(|| Loss::new(MOVED_WRITES, Amount::Moved))
 }
 
-/// Adds the points of unregistered metrics, which no count of a database without a data directory
-/// shows. Such a database is therefore never taken for empty.
+/// Adds a possible loss of time series points, for a running database without a data directory. No
+/// count shows the points of unregistered metrics, so such a database is never assumed to be empty.
 ///
-/// They alone do not block an automatic rollback, or a failed release could never be replaced. If that
-/// rollback is refused anyway, the consent that it asks for must include them.
+/// This loss alone does not block an automatic rollback, or a failed release could never be
+/// replaced. If that rollback is refused anyway, the consent that it asks for must include the
+/// points.
 fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
     let may_have_points = facts.layout.storage == Storage::Memory
         && facts.situation == Situation::Verified
@@ -173,7 +191,8 @@ fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
     merge(losses, vec![Loss::new(POINTS_MODEL, Amount::Uncounted)])
 }
 
-/// Returns the proposed start if the policy accepts every loss.
+/// Returns the proposed start if the policy accepts every loss, with a finding for each. Otherwise
+/// returns a refusal that lists the other losses, and the consent that they need.
 fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
     let Proposal { losses, mut start } = proposal;
     let policy = &facts.task.policy;
@@ -185,13 +204,15 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
     };
     let mut refused = losses;
     refused.retain(|loss| !facts.consent_covers(&loss.model));
+    // The action selects the wording and the advice of the refusal.
     let action = match facts.layout.storage {
         _ if facts.task.is_rollback => Action::Rollback,
         Storage::Memory => Action::RestartInMemory,
         _ if refused.iter().any(|loss| is_caused_by_release(facts, loss)) => Action::BadRelease,
         Storage::Directory | Storage::Unknown => Action::Restart,
     };
-    // A refused login is the likely reason why a model was neither counted nor exported.
+    // If a model was neither counted nor exported, a failed login is the likely reason, so the
+    // refusal names it.
     let needs_export = facts.layout.storage != Storage::Memory
         && refused.iter().any(|loss| loss.amount == Amount::Uncounted);
     let login = facts.live.failure().filter(|why| why.is_login());
@@ -231,7 +252,8 @@ fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
     is_upgrade && is_unread && !was_missing && !facts.layout.in_memory.contains(&loss.model)
 }
 
-/// Returns the losses of a database whose files cannot be copied.
+/// Returns the losses of a database whose files cannot be copied, because it has no data directory
+/// or the host does not know where that is.
 fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let policy = &facts.task.policy;
     if let Some(copy) = &policy.restore_copy {
@@ -239,11 +261,12 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     }
     match (&facts.live, facts.layout.storage) {
         // The verified process is gone, and its successor has not passed verification. Without a
-        // copy that is always `Exposed`, even if no client had access, so it is no evidence of writes.
-        // Counting a loss would block the automatic rollback of a failed release. The price is that
-        // a database in memory loses, without further consent, what clients did write to it.
+        // copy, the host cannot tell whether clients have written to that successor. Assuming that
+        // they have would block the automatic rollback of every failed release, so no loss is
+        // counted. As a result, a database in memory loses any such writes without further consent.
         _ if facts.situation != Situation::Verified => Ok(Vec::new()),
         (Live::Stopped, _) => Ok(Vec::new()),
+        // The next process starts empty, so every record is lost.
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
         (Live::Uncounted { .. }, Storage::Memory) => {
             let stored = &facts.layout.restorable - &facts.layout.in_other_files;

@@ -1,4 +1,16 @@
-//! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
+//! Carries the database's secrets across a restart, and reports those that a crash has lost.
+//!
+//! Aegis forgets the secrets in its vault, and the settings of its shield (its request filter),
+//! when it restarts. The host *exports* them to a file before the stop, and *imports* them into the
+//! next process. Here, *memory* means that data.
+//!
+//! - The *holder* is the process that has the secrets. The *carry* is the stored record of the
+//!   holder, the export, and any import that is due.
+//! - `MemoryState` has the running process, and the time at which the vault's files were last
+//!   written. That time shows without a login whether a process has stored secrets.
+//! - A *fence* identifies a period in which clients were shut out, so that none could write.
+//! - A *rehearsal* checks a restart in advance, while the node still serves.
+//! - A *sealed* vault returns no secret until an operator enters its passphrase.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +27,8 @@ use crate::data::decision::Verdict;
 use crate::data::evidence::{Facts, Live, Situation};
 
 impl<H: DataHost> Step<'_, H> {
-    /// Notices whether the process that held the memory has exited. Returns `None` for a database that
-    /// keeps nothing only in memory.
+    /// Updates the carry if the holder has exited, and returns the current `MemoryState`. Returns
+    /// `None` for a database that keeps nothing only in memory.
     pub(super) async fn note_exit(&mut self) -> Result<Option<MemoryState>, DataError> {
         let in_memory = self.host.layout().in_memory;
         if in_memory.is_empty() {
@@ -32,19 +44,24 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Some(memory))
     }
 
-    /// Exports the running process's memory, and returns the facts with what that leaves behind. A rehearsal
-    /// only finds that out, and returns what will be carried. Otherwise returns a finding if the database
-    /// refuses the export of its settings.
+    /// Exports the running process's memory, and sets `Facts::left_by_export` to what the export
+    /// lacks.
+    ///
+    /// A rehearsal writes no export, and its finding states what will be carried. Otherwise there
+    /// is a finding only if the settings could not be exported.
     pub(super) async fn export_memory(
         &mut self,
         mut facts: Facts,
     ) -> Result<(Option<Finding>, Facts), DataError> {
-        // Both are read before the export, so that neither vouches for a later write.
+        // Read the fence and the files' time before the export, so that a write during the export
+        // counts as a later change.
         let fence = self.host.fence();
         let Some(memory) = self.note_exit().await? else {
             return Ok((None, facts));
         };
         let (is_planned, carry) = (self.records.restart().is_some(), self.records.carry_mut());
+        // Record the running process as the holder, so that its exit is noticed even if no export
+        // follows.
         if carry.export().is_empty() && !is_planned {
             carry.follow(memory, None);
         }
@@ -58,10 +75,12 @@ impl<H: DataHost> Step<'_, H> {
                 let finding = is_refused.then(|| Finding::SettingsNotExported(why.clone()));
                 return Ok((finding, facts));
             }
+            // The database cannot be counted, but an earlier export still has every secret.
             Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
                 in_use.clear();
                 return Ok((None, facts));
             }
+            // An export would only wait for another timeout.
             Live::Uncounted { .. } if is_hung => return Ok((None, facts)),
             Live::Counted(_) | Live::Uncounted { .. } => {}
         }
@@ -72,6 +91,8 @@ impl<H: DataHost> Step<'_, H> {
         };
         let finding = match self.host.export(mode).await {
             Ok(mut exported) => {
+                // If the files have secrets and no export is waiting to restore them, a sealed
+                // vault may be hiding them.
                 let is_exported = carry.is_import_due() && carry.export().secrets > 0;
                 if memory.written_unix_ms.is_some() && !is_exported {
                     exported.left.extend(hidden_by_seal(&facts));
@@ -86,8 +107,10 @@ impl<H: DataHost> Step<'_, H> {
                     _ => exported.settings_refusal.map(Finding::SettingsNotExported),
                 }
             }
+            // The database has just responded to a count, so another attempt may succeed.
             Err(why) if why.is_interruption() && facts.counted().is_some() => return Err(why),
-            // The decision asks for consent to lose all secrets. The settings need none.
+            // `left_by_export` stays `None`, so the decision requires consent to lose all secrets.
+            // Losing the settings needs no consent, so it is only reported.
             Err(why @ DataError::BadResponse { .. }) if mode != ExportMode::Probe => {
                 Some(Finding::SettingsNotExported(why))
             }
@@ -113,6 +136,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
+    /// Imports the export into the running process, and makes that process the holder. `before` and
+    /// `fence` are from before the import.
     async fn import_export(
         &mut self,
         before: MemoryState,
@@ -120,9 +145,11 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), DataError> {
         let waiting = self.records.carry().clone();
         self.records.carry_mut().begin_import(before);
-        // The import replaces the evidence of what the predecessor held.
+        // Store the carry first. The import rewrites the vault's files, whose time is the only
+        // other evidence of what the previous process held.
         match self.store().await {
-            // A full disk must not prevent the import if that evidence is stored already.
+            // A full disk must not prevent the import. If the carry was stored already as it was
+            // before `begin_import`, storing it again writes nothing and succeeds.
             Err(why) if why.is_disk_full() => {
                 *self.records.carry_mut() = waiting.clone();
                 self.store().await?;
@@ -131,6 +158,7 @@ impl<H: DataHost> Step<'_, H> {
         }
         let export = self.records.carry().export();
         let written = self.host.import(export).await;
+        // If nothing was written, undo `begin_import`. The import stays due.
         if let Err(why) = &written
             && self.has_imported_nothing(why, before).await
         {
@@ -150,6 +178,8 @@ impl<H: DataHost> Step<'_, H> {
             },
             follows_client_writes: before.is_in_use() && fence.is_none(),
         };
+        // Keep the process that got the import, so that its exit is noticed even if it has just
+        // happened.
         let after = MemoryState {
             run: before.run,
             ..self.host.memory().await.unwrap_or(before)
@@ -170,7 +200,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Finds out whether the running process has read its predecessor's secrets from the files.
+    /// Decides whether the secrets that an exited holder may have had beyond the export are lost.
+    /// They are kept only if the running process has read them from the files.
     async fn settle_loss(&mut self, binary: Digest, memory: MemoryState) -> Result<(), DataError> {
         let has_secrets = match self.host.has_secrets().await {
             Err(why) if why.is_interruption() || why == DataError::sealed() => return Err(why),
@@ -178,9 +209,12 @@ impl<H: DataHost> Step<'_, H> {
         };
         let survivors = self.records.survivors(binary);
         let is_kept = match has_secrets {
-            // A client may have written them since `memory` was read.
+            // It has secrets and has written none, so it read them from the files. The files' time
+            // is read again, because a client may have written since `memory` was read.
             Some(true) if !memory.is_in_use() && !self.host.memory().await?.is_in_use() => true,
             Some(false) => false,
+            // The response proves nothing. Rely on this binary's rehearsal, or else on whether the
+            // database's version and settings keep secrets.
             Some(true) | None => survivors.map_or(self.records.carry().keeps_secrets(), |models| {
                 !models.is_empty()
             }),
@@ -195,8 +229,11 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns the stored secrets that another binary puts at risk (R13). A vault that has
-/// started sealed counts as empty, and an older binary may replace it with an empty one.
+/// Returns the possible loss of a sealed vault's stored secrets, if the task changes the binary.
+///
+/// A vault that has started sealed reports no secrets, so no count protects them, and an older
+/// binary may replace it with an empty one. The automatic rollback of an unverified binary is
+/// exempt.
 fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
     let (task, live) = (&facts.task, facts.counted()?);
     let model = live.sealed.iter().find(|model| !live.has_records(model))?;
@@ -207,10 +244,12 @@ fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
 }
 
 impl<H: DataHost> Check<'_, H> {
-    /// Lets a node serve with a sealed vault, unless a rollback would unseal it (R12).
+    /// Removes a sealed vault from the verdict's losses, so that the node can serve. The loss stays
+    /// if the update can be rolled back, unless the previous binary also starts with a sealed
+    /// vault.
     ///
-    /// An operator can unseal a vault only once clients are let in. The import stays due, so the export
-    /// is kept until the vault has been seen to hold every secret.
+    /// An operator can unseal a vault only once clients are let in. The import stays due, so the
+    /// export is kept until the vault has been seen to hold every secret.
     pub(super) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), DataError> {
         let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == DataError::sealed());
         let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
@@ -235,8 +274,8 @@ impl<H: DataHost> Check<'_, H> {
     }
 }
 
-/// Follows a running process that cannot take its import yet, so that its exit does not lose its own
-/// secrets unnoticed.
+/// Records a running process as the holder although it cannot take its import yet. Clients may
+/// store new secrets in it meanwhile, and its exit must not lose those unnoticed.
 pub async fn postpone_import(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut step = Step::load(host).await?;
     if step.records.carry_between_restarts().is_some()

@@ -1,4 +1,15 @@
-//! Deletes the copies that have expired, and spare ones if space is short.
+//! Deletes the copies of the data directory that are no longer needed. The host makes a copy before
+//! it starts a binary, so that a rollback can restore the files.
+//!
+//! | When | Function | Deletes |
+//! |---|---|---|
+//! | A restart has been verified | `expire_unusable` | Copies that no rollback can use |
+//! | Periodically | `expire_copies` | Copies that have aged for seven days |
+//! | The disk has no room for a new copy | `check_room` | *Spare* copies, which nothing needs or protects |
+//!
+//! `records::retention` defines which copies are spare, protected or held. A `--back-up-data` copy
+//! (`CopyKind::WholeDirectory`) needs extra care: a rollback to its binary restores all of it and
+//! discards the later writes, so an outdated one must not remain.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, DataError, Retained, newest};
@@ -21,8 +32,9 @@ pub async fn whole_copy_of(
     Ok(newest(&host.copies().await?, CopyKind::WholeDirectory, binary).cloned())
 }
 
-/// Deletes the `--back-up-data` copies that no rollback can use, if `good` is running. The current
-/// data is valid for that binary, so its own copy must never be restored.
+/// Deletes the `--back-up-data` copies that no rollback can use, while the binary `good` is
+/// running. That includes its own copy: the current data is valid for it, and a restore would
+/// discard newer writes.
 pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Result<(), DataError> {
     let mut copies = host.copies().await?;
     copies.retain(|copy| copy.kind == CopyKind::WholeDirectory);
@@ -57,7 +69,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Deletes the converted copies that no restore needs. The next restart deletes any that remain.
+    /// Deletes the copies that were converted for an older binary, and that no restore needs. A
+    /// failure is ignored, because the next restart deletes any that remain.
     pub(super) async fn delete_conversions(&mut self) {
         for copy in self.host.copies().await.unwrap_or_default() {
             if copy.id.is_converted() && !self.records.needs(&copy.id) {
@@ -96,12 +109,15 @@ impl<H: DataHost> Step<'_, H> {
         if reachable.is_irreversible {
             self.records.record_update_copy(None);
         }
+        // The binary or all of the data has changed, so a rollback now needs another
+        // `--back-up-data` copy.
         if running != restart.origin().binary || restart.restores_backup() {
             let target = task.rollback_target.filter(|_| restart.is_update(running));
             self.records.record_rollback_target(&copies, target);
         }
-        // The source's other models can still be restored. A `--back-up-data` copy must not be
-        // retained, because a rollback would restore it when it is outdated.
+        // Keep the copy that `--restore-copy` named, so that an operator can restore more kinds of
+        // data from it. A `--back-up-data` copy is not kept, because a rollback would restore it
+        // when it is outdated.
         let is_source = |it: &&CopyInfo| {
             task.policy.restore_copy.as_ref() == Some(&it.id) && it.kind != CopyKind::WholeDirectory
         };
@@ -118,7 +134,8 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// Deletes the copy that stayed only for the crash watch, unless a crash or a loss keeps it.
+    /// Deletes the copy that was kept only in case the new process crashed during its plan. It
+    /// stays if the process did crash, or if it holds lost records.
     pub(super) async fn expire_watched(&mut self, id: &CopyId) -> Result<(), DataError> {
         let mut copies = self.host.copies().await?;
         if !self.records.retained().contains_key(id) {
@@ -129,7 +146,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Deletes a copy that no rollback can use, and removes it from `copies`. It stays if it is
-    /// protected, or may hold what a crash can still damage (R24).
+    /// protected. The latest restart's copy also stays until the plan ends, because a crash of the
+    /// new process could still damage the live files.
     async fn expire(&mut self, id: &CopyId, copies: &mut Vec<CopyInfo>) -> Result<(), DataError> {
         // A rollback would restore an outdated `--back-up-data` copy.
         let may_stay = copies

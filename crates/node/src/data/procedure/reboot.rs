@@ -1,7 +1,14 @@
-//! Prepares a drained node for a restart that an operator makes, such as a reboot of its host.
+//! Prepares a drained node for a stop that an operator makes, such as a reboot of its host.
 //!
-//! The host does not see that stop coming, so it makes a restart's decision and exports the secrets in
-//! advance. `catch_up` imports them, as it does after a crash. The restore of a database backup does the same.
+//! The host cannot tell when that stop comes, so it does a restart's work during the drain:
+//!
+//! 1. `check_stop` refuses the drain if a stop would lose data that `--accept-loss` does not cover.
+//! 2. `export_for_reboot` saves what Aegis forgets when it restarts: the secrets in its vault, and
+//!    the settings of its shield (its request filter).
+//!
+//! Afterwards, `catch_up` imports them into the next process, as it does after a crash. The restore
+//! of a database backup is prepared in the same way. The *carry* is the stored record of the
+//! export, and of the process that has the secrets.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::format_names;
@@ -53,8 +60,8 @@ pub enum RebootNote {
     NeighborUnchecked(String),
 }
 
-/// Fails if stopping the database would lose data that `policy` does not accept. It stores no records,
-/// and runs no trial.
+/// Fails if stopping the database would lose data that `policy` does not accept. Otherwise returns
+/// the accepted losses. It stores no records and starts no binary, so a preview can call it.
 pub async fn check_stop(
     host: &mut impl DataHost,
     policy: &DataPolicy,
@@ -69,12 +76,15 @@ pub async fn check_stop(
         return Ok(Vec::new());
     };
     facts.moves_clients = step.host.moves_clients().await;
+    // While the database is down, the host must store the writes that peers replicate to it. If it
+    // cannot, missing them needs consent.
     let writes = match step.host.check_write_store().await {
         Ok(()) => Ok(Vec::new()),
         Err(why) => step.without_write_store(&facts, why),
     };
     match answer(step.host, facts, decide_manual_stop).await {
         Ok((start, _)) => Ok([start.findings, writes?].concat()),
+        // Ask for both consents at once, so that the operator's next attempt succeeds.
         Err(objection) if writes.is_err() => Err(with_consent_to_miss_writes(objection)),
         Err(objection) => Err(objection),
     }
@@ -114,15 +124,18 @@ impl<H: DataHost> Step<'_, H> {
         }
         let task = task(binary);
         let mut facts = self.observe(&task, process, Sampling::Once).await?;
-        // A rehearsal only finds out what an export would leave behind.
+        // In a rehearsal, `export_memory` writes nothing, and only finds out what an export would
+        // lack.
         facts.stage = Stage::Rehearsal;
         let (_, facts) = self.export_memory(facts).await?;
         Ok(Some(facts))
     }
 }
 
-/// Exports what the database holds only in memory. Fails if another attempt may succeed. A refusal
-/// becomes a note instead, because `check_stop` has required the consent for it.
+/// Exports what the database holds only in memory, and returns the notes for the operator.
+///
+/// Fails after a temporary error, so that the caller retries. If the database refuses the export,
+/// that becomes a note, because `check_stop` has already required consent for the loss.
 pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNote>, DataError> {
     let mut step = Step::load(host).await?;
     let Process::Running(_) = step.host.observe_process().await? else {
@@ -150,7 +163,9 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
         // The database has no vault.
         Err(DataError::NotCountable) if !memory.is_in_use() => {}
         Err(why) => {
-            // Lets `catch_up` report the loss. An earlier export must not appear to be current.
+            // Record that this process has secrets, so that `catch_up` reports their loss. If an
+            // earlier export has secrets, keep the older record, or that export would appear to be
+            // current.
             if carry.export().secrets == 0 {
                 carry.follow(memory, None);
             }
@@ -175,6 +190,7 @@ impl RebootNote {
         }
     }
 
+    /// Returns what this note means for the drain's summary.
     pub const fn outlook(&self) -> Outlook {
         match self {
             Self::Exported(_) => Outlook::RebootKeepsData,

@@ -1,10 +1,15 @@
-//! Finds the files that a binary which was installed outside a plan cannot read (R26). It only
-//! reports, and never stops or delays the database (R21).
+//! Finds the data files that the database's binary cannot read, if that binary was installed
+//! outside a plan, for example by a package manager. Such a binary has passed no data checks. This
+//! check runs between restarts and only reports: it never stops or delays the database.
 //!
-//! | The binary | Its reading | Compared with |
+//! A *reading* is a count of the records, with the files that were skipped. A *trial* gets one by
+//! running a binary on a private copy of the files. The *reader* is the last binary that is known
+//! to read all the data.
+//!
+//! | The new binary | Its reading comes from | And is compared with |
 //! |---|---|---|
-//! | Is only installed | A trial on a copy of the files | The running database |
-//! | Is running | The running database | A trial of the previous binary, or else its last count |
+//! | Is only installed | A trial | The running database |
+//! | Is running | The running database | A trial of the reader, or else its last count |
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{DataError, DataTask, Files, Reading, Storage, Trial};
@@ -42,17 +47,21 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), DataError> {
         let has_files = self.host.layout().storage == Storage::Directory;
         match self.records.reader().filter(|_| has_files) {
+            // There is no earlier binary or no data directory to compare with, so trust this
+            // binary.
             None => self.records.record_running(running, ModelFiles::new()),
             Some(reader) if reader != running => self.check_running(reader, running).await?,
+            // The reader runs again, which ends the finding about the binary that replaced it.
             Some(_) if self.records.skipped_by_running().is_some() => {
                 self.records.record_running(running, ModelFiles::new());
             }
             Some(_) => {}
         }
+        // Only one finding is stored, and that of the running binary takes precedence.
         if self.records.skipped_by_running().is_some() {
             return Ok(());
         }
-        // A finding about another file ends even if the trial of this one fails.
+        // End a finding about a binary that is no longer installed, even if the trial below fails.
         let found = self.records.status().unreadable;
         if found.is_some_and(|it| it.binary != installed) {
             self.records.record_installed(installed, ModelFiles::new());
@@ -65,14 +74,17 @@ impl<H: DataHost> Step<'_, H> {
         Ok(())
     }
 
+    /// Records the files that the `running` binary skips, and that `reader` can read.
     async fn check_running(&mut self, reader: Digest, running: Digest) -> Result<(), DataError> {
         let live = self.read_running(running).await?;
         self.records.review_unread(running, &live);
         let skipped = newly_skipped(&Reading::default(), &live);
         let known = self.records.skipped_by_running().cloned();
         let mut files = known.unwrap_or_default();
+        // A trial is expensive, so run one only if the skipped files differ from the recorded ones.
         if !skipped.is_empty() && skipped != files {
-            // A file that the previous binary cannot read either is damaged.
+            // A file that the reader skips too is damaged, which is not the new binary's fault. If
+            // the trial fails, use the last count, provided that it was the reader's.
             let is_last_writer = self.records.writer() == Some(reader);
             let last = self.records.last_reading().filter(|_| is_last_writer);
             let last = last.cloned().unwrap_or_default();
@@ -83,6 +95,7 @@ impl<H: DataHost> Step<'_, H> {
         Ok(())
     }
 
+    /// Returns the files that the `installed` binary would skip, and that the `running` one reads.
     async fn skipped_by_installed(
         &mut self,
         running: Digest,
@@ -103,7 +116,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Returns what `binary` reads from a copy of the live files, apart from those that were torn.
+    /// Returns what `binary` reads from a copy of the live files. It omits each kind of data whose
+    /// files were torn, because the database wrote them while they were copied.
     async fn read_copy(&mut self, binary: Digest) -> Result<Reading, DataError> {
         let trial = Trial::new(&Files::Live, &[binary]);
         let outcome = run_trial(self.host, &DataTask::recovery(binary), &trial).await?;

@@ -1,4 +1,7 @@
-//! Remembers the files that a binary which was installed outside a plan cannot read (R26).
+//! Remembers the data files that the database's binary cannot read, if that binary was installed
+//! outside a plan, for example by a package manager. Such a binary has passed no data checks, and
+//! may skip a file and later overwrite it. `procedure::replacement` finds those files, and `status`
+//! reports them until the finding ends:
 //!
 //! | A finding ends when | Result |
 //! |---|---|
@@ -6,6 +9,12 @@
 //! | Another binary reads the files | Nothing was lost |
 //! | A plan with `--accept-loss` for the model verifies the node | The loss is accepted |
 //! | The same binary no longer skips the files | They were overwritten or removed, which is a loss |
+//!
+//! - A *model* is a kind of data, such as `documents`. A *reading* is a count of each model's
+//!   records.
+//! - The *reader* is the last binary that is known to read all the data.
+//! - The *writer* is the binary that was last seen running on the data.
+//! - A *trial* runs a binary on a private copy of the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,12 +30,14 @@ pub(crate) type ModelFiles = BTreeMap<String, BTreeSet<String>>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Replacement {
-    /// The last binary that is known to read the data, if that may differ from `Records::writer`. Any
-    /// preview makes the running binary the writer.
+    /// The reader, if it may differ from `Records::writer`. It is stored separately, because even
+    /// the preview of a plan makes the running binary the writer, whether or not it reads
+    /// everything.
     reader: Option<Digest>,
     unread: Option<Unread>,
 }
 
+/// The finding: a binary, and the files that it skips.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Unread {
     binary: Digest,
@@ -35,7 +46,10 @@ struct Unread {
     files: ModelFiles,
 }
 
-/// Returns the files that `reading` skips, unless `reference` skips them too or shows that they are empty.
+/// Returns the files that the binary of `reading` skips, compared with a trusted `reference`.
+///
+/// A file that `reference` skips too was already damaged. A model that the binary does not support
+/// is ignored if `reference` has no records in it.
 pub(crate) fn newly_skipped(reference: &Reading, reading: &Reading) -> ModelFiles {
     let skipped = |model: &String| {
         let is_unused = reading.lacks(model) && reference.total_with_expiring(model) == Some(0);
@@ -66,6 +80,7 @@ impl Records {
         self.restart.is_none() && !self.is_uncountable && (!is_unchanged || has_finding)
     }
 
+    /// Returns the finding in the form that `status` reports.
     pub(super) fn unreadable(&self) -> Option<UnreadableData> {
         let unread = self.replacement.unread.as_ref()?;
         let models = unread.files.keys().cloned().collect();
@@ -99,23 +114,29 @@ impl Records {
         });
     }
 
-    /// Keeps the reader, because `writer` is about to be recorded without a verification.
+    /// Stores the current reader before an unchecked `writer` is recorded. `reader` would otherwise
+    /// fall back to that writer, and it would never be checked.
     pub(super) fn keep_reader(&mut self, writer: Digest) {
         if self.writer != Some(writer) {
             self.replacement.reader = self.reader();
         }
     }
 
-    /// Updates the finding with a count of the running `binary`.
+    /// Updates the finding with a count of the running `binary`, and drops the files that it does
+    /// not skip. If the same binary skipped them before, they have been overwritten or removed,
+    /// which is reported as a loss.
     pub(crate) fn review_unread(&mut self, binary: Digest, reading: &Reading) {
+        // A finding about another binary that is only installed stays as it is.
         let is_affected = |it: &mut Unread| it.has_started || it.binary == binary;
         let Some(mut unread) = self.replacement.unread.take_if(is_affected) else {
             return;
         };
+        // The binary that reads everything is back, so the finding ends.
         if self.reader() == Some(binary) {
             return;
         }
-        // Clients may have dropped a collection since the trial.
+        // If only a trial saw the file, clients may have dropped its collection since then, so the
+        // restart is not blamed.
         let cause = match unread.has_started {
             true => LossCause::Restart,
             false => LossCause::Unexplained,
@@ -134,8 +155,10 @@ impl Records {
         self.record_unread(binary, true, unread.files);
     }
 
-    /// Applies the end of a planned restart. It compares only what the stopped binary read, so it says
-    /// nothing about the files that were skipped before.
+    /// Updates the finding once a planned restart has verified `binary`.
+    ///
+    /// That verification compares only the records that the stopped binary could read, so it does
+    /// not clear the files that were skipped before. Only consent to their loss does.
     pub(super) fn settle_replacement(&mut self, ended: &Restart, binary: Digest) {
         let replacement = &mut self.replacement;
         if let Some(unread) = &mut replacement.unread {
@@ -148,6 +171,7 @@ impl Records {
         if replacement.unread.is_some() {
             self.keep_reader(binary);
         } else if is_accepted || ended.origin().binary != binary {
+            // The verified binary becomes the writer, and so the reader.
             replacement.reader = None;
         }
     }

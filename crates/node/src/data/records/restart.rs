@@ -1,4 +1,17 @@
-//! The states of a restart, and what each one implies.
+//! Defines `Restart`, the stored record of a database restart whose data is not verified yet, and
+//! the queries on it. `transitions` changes it.
+//!
+//! In a restart, `protect` counts the records and decides what to restore. The host then stops the
+//! database, copies or restores its files, and starts a binary. Finally `verify` compares the data
+//! with the earlier count. Each step reads this record, so it can resume after a crash of the
+//! daemon.
+//!
+//! - The *origin* is the last verified state: the binary, its count (a *reading*) and its copy.
+//! - An *attempt* is one task that tries to start a binary: an update, a retry or a rollback.
+//! - A *model* is a kind of data, such as `sql` or `documents`.
+//! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
+//! - A *fence* identifies a period in which clients were shut out. If two moments have the same
+//!   fence, no client wrote in between.
 
 use std::collections::BTreeSet;
 
@@ -31,10 +44,12 @@ pub struct Attempts {
     pub(super) task: DataTask,
     /// What that attempt still has to do while the database is down.
     pub(super) pending: Option<Pending>,
-    /// The models that an earlier attempt lacked. No client explains a lower count in them.
+    /// The models in which an earlier attempt lost records. `verify` treats a lower count in them
+    /// as a loss, and not as a client's deletion.
     pub(super) suspect: BTreeSet<String>,
-    /// The models whose loss any attempt accepted. This never permits a new loss. It excuses one
-    /// that no copy can undo, a failed import, and a `suspect` model.
+    /// The models whose loss any attempt accepted. This never permits a new loss. It only keeps
+    /// three things from being reported as unexpected: a loss that no copy can undo, a failed
+    /// import of secrets, and a lower count in a `suspect` model.
     pub(super) accepted: BTreeSet<String>,
     /// The copies that this restart made and still needs. Not even an operator can delete them.
     pub(super) saved: Vec<CopyId>,
@@ -43,7 +58,8 @@ pub struct Attempts {
     /// When the data first could not be checked since the last start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unchecked_since_unix_ms: Option<u64>,
-    /// When the process was last seen before its stop, until the host has looked for its save.
+    /// When the process was last seen running before its stop. The database saves as it exits, so
+    /// the host expects a later save. Cleared once the host has checked for that save.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) running_at_unix_ms: Option<u64>,
     /// A process has exited without a confirmed save.
@@ -57,11 +73,12 @@ pub struct Started {
     pub(super) binary: Digest,
     /// The consent of the attempt that started it.
     pub(super) policy: DataPolicy,
+    /// The fence at the start, or `None` if clients were not shut out.
     pub(super) fence: Option<Fence>,
     pub(super) files: LiveFiles,
-    /// It is the origin's binary, and the files hold nothing that another one has written.
+    /// `binary` is the origin's binary, and the files hold nothing that another one has written.
     pub(super) is_back_on_own_files: bool,
-    /// What `verify` found it to lack.
+    /// The records that `verify` found to be missing after this start.
     pub(super) missing: Vec<Loss>,
 }
 
@@ -88,10 +105,11 @@ pub(super) enum LiveFiles {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub binary: Digest,
-    /// It served, and only the login kept it from being counted. It can therefore read its copy.
+    /// The binary was serving, and only a refused login kept the host from counting its records. It
+    /// is therefore known to be able to read its own copy.
     #[serde(default)]
     pub refused_login: bool,
-    /// What it held before it stopped, and the fence at that time.
+    /// The count of its records before it stopped, and the fence at that time.
     pub reading: Option<(Reading, Option<Fence>)>,
     /// The copy of the files that it left, and the fence at that time.
     pub copy: Option<(CopyId, Option<Fence>)>,
@@ -151,6 +169,7 @@ impl Restart {
         &self.attempts().suspect
     }
 
+    /// Whether this restart has made a copy that it still needs.
     pub(crate) const fn has_saved(&self) -> bool {
         !self.attempts().saved.is_empty()
     }
@@ -167,7 +186,8 @@ impl Restart {
         self.started().map_or(&[], |it| &it.missing)
     }
 
-    /// Whether all that is `missing` may still be there, behind a route that fails.
+    /// Whether every missing record may still exist, because only the API route that serves it
+    /// fails.
     pub fn lacks_only_access(&self) -> bool {
         let mut missing = self.missing().iter();
         missing.all(|it| matches!(it.amount, Amount::NotServed { .. }))
@@ -204,6 +224,7 @@ impl Restart {
         self.unfinished().is_empty() && !self.is_half_restored()
     }
 
+    /// Whether a restore uses data that was converted to an older binary's format.
     pub(crate) fn has_converted(&self) -> bool {
         self.restores().iter().any(|it| it.copy.is_converted())
     }
@@ -222,6 +243,8 @@ impl Restart {
     /// Whether `has_own_files` will hold for the task's target once `start` is carried out.
     pub(super) fn leads_to_own_files(&self, start: &Start) -> bool {
         let target = self.task().target;
+        // That is so if the files are already the target's own and stay untouched, if they all
+        // return to the origin's copy, or if a `--back-up-data` copy replaces them.
         match &start.restores[..] {
             [] => self.has_own_files(target),
             [_] if start.returns_to_origin() => target == self.origin().binary,
@@ -229,13 +252,14 @@ impl Restart {
         }
     }
 
-    /// Whether the task is a rollback that has taken effect. Otherwise `running` gets neither the
-    /// leniency of a rollback nor its `--accept-loss`.
+    /// Whether the task is a rollback that has taken effect, given the `running` binary. Only then
+    /// does `verify` apply a rollback's more lenient checks and its `--accept-loss`.
     ///
-    /// For example, an update from A to B starts B. `protect` records a rollback to A as the task, and
-    /// that plan is cancelled before the stop. B still runs, and is verified as an update.
+    /// For example, an update from A to B starts B. `protect` records a rollback to A as the task,
+    /// and that plan is cancelled before the stop. B still runs, and is verified as an update.
     pub(crate) fn is_rollback(&self, running: Digest) -> bool {
-        // A restore of everything shows no rollback, because the retry of an update also makes one.
+        // Only a restore of single models shows a rollback. The retry of an update also restores
+        // everything.
         let has_restored_models = self.restores().iter().any(|it| it.models.is_some());
         let is_back = running == self.task().target || running == self.origin().binary;
         self.task().is_rollback && (is_back || has_restored_models)
@@ -251,7 +275,8 @@ impl Restart {
         self.is_update(running) && !self.task().is_irreversible
     }
 
-    /// Returns the consent under which `running` is verified.
+    /// Returns the consent under which `running` is verified. If a rollback was withdrawn before it
+    /// took effect, that is the consent of the earlier start, and not the rollback's.
     pub(crate) fn policy_for(&self, running: Digest) -> DataPolicy {
         let is_withdrawn = self.task().is_rollback && !self.is_rollback(running);
         match self {

@@ -1,13 +1,19 @@
-//! Numbers the copies, and records which of them must stay and for how long.
+//! Numbers the copies of the data directory, and records which of them must stay and for how long.
+//! The host makes a copy before it starts a binary, so that a rollback can restore the files.
+//! `procedure::copies` deletes copies by these rules:
 //!
-//! | Copy | Stays |
-//! |---|---|
-//! | Held: it has a reported loss, or is the rollback target of `--back-up-data` | Without a limit |
-//! | Protected: it precedes the latest update or a crash, or a restore has used or made it | Until it expires |
-//! | Spare: any other | Until it expires, a newer one replaces it, or the disk runs low |
+//! | Class | Copies | Stay |
+//! |---|---|---|
+//! | Held | One with records that were reported lost, and the `--back-up-data` copy that a rollback would restore | Without a limit |
+//! | Protected | One from before the latest update or a crash, or that a restore has used or made | Until they expire |
+//! | Spare | Any other | Until they expire, a newer one replaces them, or the disk runs low |
 //!
-//! A copy expires by its age, which the daemon adds up while it runs. No date is compared, so a clock
-//! that jumps deletes nothing, and a copy that has no age yet gets the full seven days.
+//! A copy expires by its age, which the daemon adds up while it runs. No date is compared, so a
+//! clock that jumps deletes nothing, and a copy that has no age yet gets the full seven days.
+//!
+//! The kinds of copies are `BeforeUpdate` (made before a start), `WholeDirectory` (made for
+//! `--back-up-data`), `Replaced` (the files that a restore overwrote) and `Converted` (data in an
+//! older binary's format).
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained};
@@ -16,6 +22,8 @@ use super::restart::Attempts;
 use super::{CrashWatch, Records};
 
 impl Records {
+    /// Returns the retained copies. The value is `None` for one that is held for a loss, and
+    /// otherwise the time of the restore that made or used it.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) const fn retained(&self) -> &Retained {
         &self.retained
@@ -43,12 +51,16 @@ impl Records {
 
     /// Whether the copy never expires, and also stays when the node leaves its cluster.
     pub fn is_held(&self, copy: &CopyInfo) -> bool {
+        // `record_rollback_target` gives an age to each `--back-up-data` copy that is no longer the
+        // target.
         let is_rollback_target =
             copy.kind == CopyKind::WholeDirectory && !self.copy_ages_ms.contains_key(&copy.id);
         is_rollback_target || self.retained.get(&copy.id) == Some(&None) || self.is_unknown(copy)
     }
 
-    /// Whether earlier records made the copy, as before a `node leave`. It may hold a loss.
+    /// Whether the copy has a higher number than these records have assigned. It then predates a
+    /// reset of the records, such as `node leave`, and may hold lost data that they know nothing
+    /// about.
     fn is_unknown(&self, copy: &CopyInfo) -> bool {
         copy.id.number() > Some(self.last_copy)
     }
@@ -75,17 +87,20 @@ impl Records {
         let serves_rollback = copy.kind != CopyKind::Converted
             && copy.kind != CopyKind::Replaced
             && task.is_some_and(|it| it.is_rollback && copy.binary == Some(it.target));
+        // Until the plan ends, the crash watch needs its copy in case the new process crashes.
         let watch = self.crash_watch().filter(|it| !it.has_plan_ended());
         let is_watched = watch.and_then(CrashWatch::copy) == Some(&copy.id);
         let is_in_use = serves_rollback || is_watched || self.needs(&copy.id);
         is_expendable && !is_in_use && !self.is_protected(&copy.id) && !self.is_held(copy)
     }
 
+    /// Whether the copy has aged for seven days, and is not held.
     pub(crate) fn has_expired(&self, copy: &CopyInfo) -> bool {
         self.copy_ages_ms.get(&copy.id) >= Some(&COPY_KEPT_MS) && !self.is_held(copy)
     }
 
-    /// Adds to the age of each copy that has one. The others begin to age if their plan `has_ended`.
+    /// Adds `elapsed_ms` to the age of each copy that has one. If the plan `has_ended`, the other
+    /// copies begin to age, unless they are held.
     pub(crate) fn add_age(&mut self, copies: &[CopyInfo], elapsed_ms: u64, has_ended: bool) {
         for copy in copies {
             if let Some(age_ms) = self.copy_ages_ms.get_mut(&copy.id) {
@@ -120,9 +135,11 @@ impl Records {
         self.copy_ages_ms.remove(copy);
     }
 
-    /// Numbers order the copies by age, so the next one exceeds all that are recorded or on disk.
+    /// Returns the ID for a new copy. Numbers order the copies by age, so it exceeds all that are
+    /// recorded or on disk.
     pub(crate) fn allocate_number(&mut self, copies: &[CopyInfo]) -> CopyId {
         for copy in copies {
+            // Raising `last_copy` makes this copy look known, so hold it explicitly.
             if self.is_unknown(copy) {
                 self.retain_lost(&copy.id);
             }

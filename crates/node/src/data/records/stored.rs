@@ -1,4 +1,8 @@
-//! Converts a `Restart` to and from its flat form in `state.json`.
+//! Converts a `Restart`, the record of a database restart in progress, to and from its flat form in
+//! `state.json`.
+//!
+//! In memory it is an enum, so that invalid combinations cannot occur. The file keeps the flat
+//! fields that earlier releases wrote, so that an upgraded daemon can resume their restart.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Fence, Loss, Restore};
@@ -7,16 +11,21 @@ use serde::{Deserialize, Serialize};
 
 use super::restart::{Attempts, LiveFiles, Restart, Started};
 
+/// The fields after `started` are those of `Started`, and are empty for `Restart::Planned`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Stored {
     #[serde(flatten)]
     attempts: Attempts,
+    /// The binary that was allowed to start, or `None` for `Restart::Planned`.
     started: Option<Digest>,
     start_fence: Option<Fence>,
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     start_policy: DataPolicy,
+    /// Every restore from a copy of the data directory that this restart has begun.
     restores: Vec<Restore>,
+    /// The restores that have not completed.
     unfinished: Vec<Restore>,
+    /// The start replaces all files with a `--back-up-data` copy, after which nothing is compared.
     #[serde(rename = "is_unchecked")]
     restores_backup: bool,
     missing: Vec<Loss>,
@@ -34,6 +43,7 @@ impl From<Stored> for Restart {
                 restores: stored.restores,
                 unfinished: stored.unfinished,
             },
+            // For a `--back-up-data` copy, the two lists show how far its restore has come.
             (Some(backup), _) => LiveFiles::RestoringBackup(backup.clone()),
             (None, Some(backup)) => LiveFiles::BackupRestored(backup.clone()),
             (None, None) => LiveFiles::BackupAbandoned,

@@ -1,5 +1,19 @@
-//! Every change to a `Restart`, in the order in which they happen. A transition that returns
-//! `WrongState` has changed nothing.
+//! Every change to a `Restart`, the stored record of a database restart whose data is not verified
+//! yet. A transition that returns `WrongState` has changed nothing. The usual order is:
+//!
+//! 1. `begin_attempt`: a task (an update, a retry or a rollback) is about to stop the database.
+//! 2. `record_decision`: the host has decided what to copy and restore while it is down.
+//! 3. `record_start`, then `end_restores`: the files are copied, then restored, and a binary may
+//!    start.
+//! 4. `end_compared`: `verify` has accepted the data. Otherwise `record_unverified` stores what is
+//!    missing, and the next attempt continues the same restart.
+//!
+//! Terms:
+//!
+//! - The *origin* is the last verified state: the binary, its count (a *reading*) and its copy.
+//! - A *model* is a kind of data, such as `sql`. A *finding* is a result to report to the operator.
+//! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
+//! - A *fence* identifies a period in which clients were shut out, so that none could write.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +27,12 @@ use aegis_updates_model::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 use super::Records;
 use super::restart::{Attempts, LiveFiles, Origin, Pending, Restart, Started};
 
+/// How the restores before a start have ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RestoresEnd {
     Completed,
-    /// An operator has lifted the start lock, and files must not change under a running database.
+    /// An operator has lifted the lock that keeps the binary from starting during a restore. The
+    /// restore cannot continue, because files must not change under a running database.
     Abandoned,
 }
 
@@ -48,7 +64,8 @@ impl Restart {
         attempts
     }
 
-    /// Leaves `Planned` for a binary that no decision has started, and that therefore has no consent.
+    /// Moves from `Planned` to `Started` for a binary that runs without a recorded decision. Such a
+    /// start has no consent, no fence and no restores.
     fn start_undecided(&mut self, binary: Digest, is_back_on_own_files: bool) {
         if let Self::Planned(attempts) = self {
             let started = Started {
@@ -92,7 +109,8 @@ impl Records {
         let mut restart = match self.restart.take() {
             // Unverified data must never become the origin, or its losses would go unnoticed.
             Some(started @ Restart::Started(..)) => started,
-            // The earlier attempt stopped the database after counting it.
+            // The earlier attempt counted the database and then stopped it. No newer count is
+            // possible, so keep that one.
             Some(Restart::Planned(earlier)) if !is_running => {
                 origin.reading = earlier.origin.reading;
                 accepted.extend(earlier.accepted);
@@ -106,7 +124,8 @@ impl Records {
         let attempts = restart.attempts_mut();
         (attempts.task, attempts.pending) = (task.clone(), None);
         attempts.accepted.extend(accepted);
-        // An automatic rollback has no consent of its own, and inherits this from the plan.
+        // Remember whether the plan accepts that this node misses replicated writes while it is
+        // down. An automatic rollback (`recovery`) has no consent of its own, and inherits this.
         if !task.policy.recovery {
             self.may_miss_writes = task.policy.accepts(REPLICATED_WRITES);
         }
@@ -131,7 +150,8 @@ impl Records {
         self.attempts_mut().ok()?.running_at_unix_ms.take()
     }
 
-    /// Records that a process has exited without a confirmed save, in a restart or after it (R24).
+    /// Records that a process has exited without a confirmed save, so its latest writes may be
+    /// lost. Both the restart in progress, if any, and the crash watch are updated.
     pub(crate) fn record_unsaved_exit(&mut self, unix_ms: u64) {
         if let Ok(attempts) = self.attempts_mut() {
             attempts.has_unsaved_exit = true;
@@ -145,7 +165,7 @@ impl Records {
         let origin = Origin::uncounted(self.writer.unwrap_or(task.target));
         let restart = self.restart.get_or_insert(Restart::planned(origin, task));
         let attempts = restart.attempts_mut();
-        // A repeat after a crash has the same findings.
+        // If the daemon crashed and repeats the decision, do not report its findings twice.
         let findings = &mut pending.start.findings;
         findings.retain(|it| !attempts.findings.contains(it));
         attempts.findings.append(findings);
@@ -184,20 +204,24 @@ impl Records {
         if restart.needs_origin_copy() {
             attempts.origin.copy.clone_from(&saved);
         }
-        // After a return to the origin, the copy adds only what an unverified binary did without clients.
+        // If every file returns to the origin's copy, the new copy is not needed. It adds only what
+        // an unverified binary did while clients were shut out.
         let needed = saved.filter(|_| !start.returns_to_origin());
         attempts.saved.extend(needed.map(|(copy, _)| copy));
-        // The next process is counted afresh, but strictly in the models that this one lacked.
+        // The new start begins with nothing `missing`. Remember the models that the previous
+        // process lacked, so that `verify` checks them strictly.
         attempts.suspect.extend(models_of(restart.missing()));
         attempts.unchecked_since_unix_ms = None;
         if start.restores_backup {
-            // Neither a retry nor a comparison may return to the data that is discarded on purpose.
+            // A `--back-up-data` copy discards the later data on purpose. Forget that data, so that
+            // no retry restores it and no comparison reports it as lost.
             attempts.origin = Origin::uncounted(attempts.task.target);
             self.last_reading = None;
         }
         let files = match &start.restores[..] {
             [backup] if start.restores_backup => LiveFiles::RestoringBackup(backup.clone()),
-            // The decision does not name the backup, so the rollback must be repeated.
+            // The decision does not name exactly one copy to restore, so the rollback must be
+            // repeated.
             _ if start.restores_backup => LiveFiles::BackupAbandoned,
             new => LiveFiles::Unverified {
                 // A return to the origin undoes the earlier restores.
@@ -220,11 +244,12 @@ impl Records {
         Ok(())
     }
 
-    /// Lets the binary that ran last start again on its own files. The stop may have lost records, so it
-    /// must be verified. A pending decision was for another binary, and this start outdates it.
+    /// Lets the binary that ran last start again on its own files. The stop may have lost records,
+    /// so it must be verified. Any pending decision was for another binary, and is dropped.
     ///
-    /// An earlier start keeps its fence and its consent: a newer fence cannot vouch for its restores, and
-    /// the task may hold the consent for another binary.
+    /// If the restart is `Started` already, it keeps that start's fence and consent. A newer fence
+    /// would not prove that no client wrote since its restores, and the task's consent may be for
+    /// another binary.
     pub(crate) fn record_same_binary_start(&mut self) -> Result<(), WrongState> {
         let restart = self.restart_mut()?;
         restart.attempts_mut().pending = None;
@@ -254,6 +279,7 @@ impl Records {
         let (_, started) = self.started_mut()?;
         match (&mut started.files, end) {
             (LiveFiles::Unverified { unfinished, .. }, _) => {
+                // An abandoned restore leaves a mix of old and new files.
                 started.is_back_on_own_files &=
                     end == RestoresEnd::Completed || unfinished.is_empty();
                 unfinished.clear();
@@ -287,7 +313,8 @@ impl Records {
         }
     }
 
-    /// Like `add_finding`, for an import. It replaces the finding of an earlier import.
+    /// Adds the finding that secrets or settings were imported, in place of that of an earlier
+    /// import.
     pub(crate) fn record_import(&mut self, imported: Export) {
         if let Ok(Attempts { findings, .. }) = self.attempts_mut() {
             findings.retain(|it| !matches!(it, Finding::Carried(_)));
@@ -295,7 +322,8 @@ impl Records {
         }
     }
 
-    /// Records what the origin held, if only a trial on its copy could count that.
+    /// Records the origin's count, if it could only be obtained by running a binary on the origin's
+    /// copy.
     pub(crate) fn record_origin_reading(
         &mut self,
         reading: Option<(Reading, Option<Fence>)>,
@@ -304,7 +332,8 @@ impl Records {
         Ok(())
     }
 
-    /// Continues without the origin's copy, which is gone.
+    /// Continues without the origin's copy, which is gone, and reports the check that this
+    /// prevents. With a count of the origin, the records can still be compared.
     pub(crate) fn forget_origin_copy(&mut self) -> Result<(), WrongState> {
         let attempts = self.attempts_mut()?;
         let (copy, _) = attempts
@@ -349,14 +378,16 @@ impl Records {
             findings.extend_from_slice(&ended.attempts().findings);
             findings.extend(ended.has_unsaved_exit().then_some(Finding::UnsavedExit));
         }
-        // The planned stop is no crash. An earlier crash still needs its comparison.
+        // End the watch on the previous process, so that its planned stop is not taken for a crash.
+        // If it has recorded a real crash, it stays, because that crash still needs its comparison.
         self.crash_watch.take_if(|it| !it.has_crashed());
         (self.writer, self.readable, self.file_history.cleared) = (Some(binary), None, None);
         findings
     }
 
-    /// Like `end_restart`, after a comparison in which `binary` held `reading`. The findings include the
-    /// losses of the carry.
+    /// Like `end_restart`, after a comparison in which `binary` held `reading`. `findings` must
+    /// include any lost secrets, because this clears them from the carry. All losses stay in
+    /// `unreported` until the host's ledger has them.
     pub(crate) fn end_compared(
         &mut self,
         binary: Digest,
@@ -378,7 +409,8 @@ impl Records {
         self.restart = None;
     }
 
-    /// Forgets the restart and the verified data, which a database backup must not be compared with.
+    /// Forgets the restart and the verified data, for the restore of a database backup. A
+    /// comparison with the replaced data would report false losses.
     pub(crate) fn forget_data(&mut self) {
         (self.restart, self.writer, self.last_reading) = (None, None, None);
         self.crash_watch = None;
