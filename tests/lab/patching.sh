@@ -3,7 +3,7 @@
 : "${PORT:?}"
 
 allow_controller() {
-    chmod 600 ~root/.ssh/authorized_keys
+    install -D -m 600 /run/controller.pub ~root/.ssh/authorized_keys
     ssh-keygen -A
     systemctl enable --quiet --now ssh
     # The hosts have no package mirror, so the script's `apt-get` finds nothing to upgrade.

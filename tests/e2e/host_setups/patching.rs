@@ -78,7 +78,7 @@ impl Lab {
         assert!(lab.controller("prepare").status().unwrap().success());
         let key = lab.directory.path().join("id.pub");
         lab.hosts.each(|machine| {
-            machine.host.copy(&key, "/root/.ssh/authorized_keys");
+            machine.host.copy(&key, "/run/controller.pub");
             machine.load("patching.sh");
             machine.run("allow_controller");
         });

@@ -21,8 +21,8 @@ fn pass(host: &mut ModelHost<'_>, elapsed_ms: u64, are_needed: bool) -> String {
 fn run_plan(host: &mut ModelHost<'_>, mut task: DataTask) {
     task.rollback_target = Some(running(host));
     run(host, &task);
-    let facts = host.facts(PlanActivity::Idle, false, false);
-    host.follow_up(&facts);
+    let facts = host.facts(PlanActivity::Idle, false);
+    host.follow_up(&facts, false);
     pass(host, 0, false);
 }
 

@@ -64,7 +64,7 @@ fn check_rollback_after_plan(world: &mut World, case: &Case) -> Result<(), Viola
     })?;
     type_command(world, &format!("aegis-updates rollback {}", plan(world).id))?;
     wait_until(world, "the end of the rollback", |it| {
-        it.oracle.state.active_plan().is_none()
+        it.oracle.state.plans.len() > 1 && it.oracle.state.active_plan().is_none()
     })
 }
 

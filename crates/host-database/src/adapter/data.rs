@@ -145,6 +145,14 @@ impl Adapter {
         added.map(str::to_owned).collect()
     }
 
+    /// Returns the files of the `added_models`.
+    pub fn added_model_files(&self) -> BTreeMap<String, Vec<String>> {
+        let added = self.added_models();
+        let mut files = self.model_files();
+        files.retain(|model, _| added.contains(model));
+        files
+    }
+
     /// Returns the models that some versions of the database lose at every restart.
     pub fn models_in_memory(&self) -> BTreeSet<String> {
         match self {

@@ -195,7 +195,7 @@ impl FileJob {
             Self::HasSavedSince(unix_ms) => {
                 json!(aegis::has_saved_since(*unix_ms, |path| data.inspect(path))?)
             }
-            Self::ModelFiles => json!(aegis::model_files(&data)?),
+            Self::ModelFiles => json!(aegis::model_files(&data, &adapter.added_model_files())?),
             Self::SqlDigest => json!(aegis::sql_digest(&data)?),
             Self::OtherFiles(files) => match (Scope::of(adapter), files) {
                 (None, _) => json!(OtherFiles::new()),

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::sync::Mutex;
 
-use aegis_updates_host_database::{DataDir, aegis};
+use aegis_updates_host_database::{Adapter, DataDir, aegis};
 use aegis_updates_host_os::{MutexExt as _, run_blocking};
 use aegis_updates_model::data::{DataError, ExitFiles, ModelFile};
 
@@ -20,19 +20,20 @@ use crate::helper::file_jobs::{FileJob, Location};
 pub(super) struct FilesAtExit(Mutex<Vec<ModelFile>>);
 
 impl FilesAtExit {
-    pub(super) async fn record(&self, location: Location) {
-        let files = read_directly(location).await;
+    pub(super) async fn record(&self, adapter: &Adapter, location: Location) {
+        let files = read_directly(adapter, location).await;
         *self.0.locked() = files.unwrap_or_default();
     }
 }
 
 /// Returns `None` if the daemon cannot read the files.
-async fn read_directly(location: Location) -> Option<Vec<ModelFile>> {
+async fn read_directly(adapter: &Adapter, location: Location) -> Option<Vec<ModelFile>> {
+    let added = adapter.added_model_files();
     run_blocking(move || {
         // A directory that the sandbox hides can look empty.
         inspector(&location.path).ok().map(drop)?;
         let data = DataDir::open_to_read(&location.path, location.owner).ok()?;
-        aegis::model_files(&data).ok()
+        aegis::model_files(&data, &added).ok()
     })
     .await
 }
@@ -58,7 +59,7 @@ impl Session<'_> {
         if !self.site.adapter.surveys_files() {
             return Ok(ExitFiles::default());
         }
-        let mut files = match read_directly(self.known_location()?).await {
+        let mut files = match read_directly(&self.site.adapter, self.known_location()?).await {
             Some(files) => files,
             None => self.file_job(FileJob::ModelFiles).await?,
         };

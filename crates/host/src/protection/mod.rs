@@ -47,8 +47,8 @@ mod state_file;
 mod statement_expiry;
 mod trial_jobs;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 
 use aegis_updates_host_database::aegis::VAULT_MODEL;
 use aegis_updates_host_os::MutexExt as _;
@@ -64,7 +64,7 @@ use aegis_updates_model::plans::version::is_below;
 use aegis_updates_node::data::carry_step::PlanActivity;
 use aegis_updates_node::data::procedure::{self, Purpose};
 use aegis_updates_node::host_machine::{
-    DataCopy, DataEffect, DataOutcome, Failure, FailureKind, Ledger, Protection, Work,
+    DataCopy, DataEffect, DataOutcome, Failure, FailureKind, LastExit, Ledger, Protection, Work,
 };
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
@@ -110,8 +110,8 @@ pub struct Protector {
     copy_upkeep: CopyUpkeep,
     graph_count: GraphCount,
     files_at_exit: FilesAtExit,
-    /// The ledger records a crash as the end of the last run.
-    has_crashed: AtomicBool,
+    /// How the last run ended, according to the ledger.
+    last_exit: Mutex<LastExit>,
     /// The last result of `Host::is_failing`. True until the driver has run.
     is_failing: AtomicBool,
     /// The ledger has an unacknowledged loss of replicated writes. True until the driver has run.
@@ -134,7 +134,7 @@ impl Protector {
             copy_upkeep: CopyUpkeep::default(),
             graph_count: GraphCount::default(),
             files_at_exit: FilesAtExit::default(),
-            has_crashed: AtomicBool::new(false),
+            last_exit: Mutex::default(),
             is_failing: AtomicBool::new(true),
             has_lost_writes: AtomicBool::new(true),
             site,
@@ -151,12 +151,7 @@ impl Protector {
         let mut losses = ledger.unacknowledged_losses();
         let has_lost = losses.any(|it| it.model == REPLICATED_WRITES);
         self.has_lost_writes.store(has_lost, Ordering::Relaxed);
-        let has_crashed = ledger.has_last_run_crashed();
-        self.has_crashed.store(has_crashed, Ordering::Relaxed);
-    }
-
-    fn has_crashed(&self) -> bool {
-        self.has_crashed.load(Ordering::Relaxed)
+        *self.last_exit.locked() = ledger.last_exit();
     }
 
     /// Whether a loss of replicated writes is unacknowledged, or has yet to reach the ledger.

@@ -27,7 +27,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 
 use aegis_updates_host_database::CopyStore;
-use aegis_updates_host_os::{run_blocking, start_lock, step_span, unix_ms};
+use aegis_updates_host_os::{MutexExt as _, run_blocking, start_lock, step_span, unix_ms};
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::ExitFiles;
 use aegis_updates_model::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
@@ -212,8 +212,10 @@ impl DataHost for Session<'_> {
         self.find_exit_files(unix_ms).await
     }
 
-    fn has_crashed(&self) -> bool {
-        self.protector.has_crashed()
+    fn has_crashed(&self) -> Option<bool> {
+        let exit = *self.protector.last_exit.locked();
+        let is_current = exit.successor.map(|it| it.pid) == self.state.running().map(|it| it.pid);
+        is_current.then(|| exit.may_be_crash(self.state.was_daemon_stopped))
     }
 
     async fn has_secrets(&mut self) -> Result<bool, DataError> {

@@ -40,6 +40,10 @@ pub(crate) struct State {
     pub(super) settings: Option<Staged>,
     #[serde(skip_serializing_if = "Forecasts::is_empty")]
     pub(super) forecasts: Forecasts,
+    /// The last daemon was stopped in order, and this one has not found the database running since. A
+    /// reboot in that period was no power cut.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) was_daemon_stopped: bool,
     /// Set while undelivered statements are ageing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) statement_age: Option<StatementAge>,

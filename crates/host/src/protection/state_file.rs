@@ -60,6 +60,17 @@ impl StateFile {
         }
     }
 
+    /// Sets `State::was_daemon_stopped`, unless a step is running or no run is followed.
+    pub(crate) async fn record_daemon_stop(&self, is_stopped: bool) -> Result<(), DataError> {
+        match self.try_lock().await? {
+            Some(mut state) if state.records.crash_watch().is_some() => {
+                state.was_daemon_stopped = is_stopped;
+                state.persist().await
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Returns the stored state without waiting for a step, or `None` until it has been read.
     pub(crate) fn published(&self) -> Option<Arc<State>> {
         self.published.locked().clone()

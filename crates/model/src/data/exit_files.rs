@@ -13,7 +13,16 @@ use serde::{Deserialize, Serialize};
 pub struct ModelFile {
     pub model: String,
     pub written_unix_ms: u64,
-    pub is_torn: bool,
+    pub state: FileState,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FileState {
+    /// It has no bytes, or is cut off.
+    Torn,
+    /// It is valid, and too small to hold a record. A directory counts as such.
+    Empty,
+    Filled,
 }
 
 /// The models, grouped by what has happened to their files. A model can be in several groups.
@@ -23,6 +32,8 @@ pub struct ExitFiles {
     pub torn: BTreeSet<String>,
     /// The run left a valid file.
     pub written: BTreeSet<String>,
+    /// The run left a valid file that is large enough to hold records.
+    pub filled: BTreeSet<String>,
     /// The next run has replaced a file.
     pub rewritten: BTreeSet<String>,
 }
@@ -33,18 +44,23 @@ impl ExitFiles {
     pub fn of(files: impl IntoIterator<Item = ModelFile>, run_unix_ms: &Range<u64>) -> Self {
         let mut groups = Self::default();
         for file in files {
-            let group = if file.written_unix_ms < run_unix_ms.start {
-                continue;
-            } else if file.written_unix_ms >= run_unix_ms.end {
-                &mut groups.rewritten
-            } else if file.is_torn {
-                &mut groups.torn
-            } else {
-                &mut groups.written
-            };
-            group.insert(file.model);
+            if file.written_unix_ms >= run_unix_ms.end {
+                groups.rewritten.insert(file.model);
+            } else if file.written_unix_ms >= run_unix_ms.start {
+                groups.add_left_by_run(file);
+            }
         }
         groups
+    }
+
+    fn add_left_by_run(&mut self, file: ModelFile) {
+        if file.state == FileState::Filled {
+            self.filled.insert(file.model.clone());
+        }
+        match file.state {
+            FileState::Torn => self.torn.insert(file.model),
+            FileState::Empty | FileState::Filled => self.written.insert(file.model),
+        };
     }
 
     pub fn is_empty(&self) -> bool {
@@ -55,6 +71,7 @@ impl ExitFiles {
     pub fn extend(&mut self, later: Self) {
         self.torn.extend(later.torn);
         self.written.extend(later.written);
+        self.filled.extend(later.filled);
         self.rewritten.extend(later.rewritten);
     }
 }

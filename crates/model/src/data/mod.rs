@@ -37,7 +37,7 @@ pub mod trial;
 pub use self::carry::{Carry, Export, ExportMode, Exported, Imported, MemoryState, SETTINGS};
 pub use self::copy::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained, newest};
 pub use self::error::{DataError, WrongState};
-pub use self::exit_files::{ExitFiles, ModelFile};
+pub use self::exit_files::{ExitFiles, FileState, ModelFile};
 pub use self::fence::{CLIENT_WAIT, Fence, is_same_hold, is_unbroken};
 pub use self::layout::{Layout, Storage};
 pub use self::other_files::listing::{

@@ -30,7 +30,6 @@ pub struct DataStatus {
     /// The losses that the host has found, and the cluster has not recorded yet.
     pub pending_losses: Vec<LostData>,
     /// The tables behind the node's loss of replicated writes, as they were when the host found it.
-    #[serde(skip_serializing_if = "TableGaps::is_empty")]
     pub table_gaps: TableGaps,
     /// For each model that a crash has damaged, the copy that holds its earlier records.
     pub restorable: BTreeMap<String, CopyId>,
@@ -109,8 +108,8 @@ pub enum LossCause {
     /// New replicated writes were applied before stored ones, so an update or a delete may have
     /// missed its row.
     Reordered,
-    /// The model was empty after a crash, and the next process had already replaced its files. They no
-    /// longer show whether the crash or a client emptied it.
+    /// The model was empty after a crash, and the next process had already replaced its files. Nothing
+    /// shows whether the crash or a client emptied it.
     Overwritten,
     /// The secrets were imported from an export, and clients may have changed some between that export
     /// and the exit of the process.
@@ -120,6 +119,12 @@ pub enum LossCause {
 }
 
 impl LostData {
+    /// Returns the loss behind these gaps, which counts each row as one write.
+    pub fn of_gaps(gaps: &TableGaps, cause: LossCause) -> Self {
+        let rows = gaps.0.values().map(|rows| rows.unsigned_abs()).sum();
+        Self::new(REPLICATED_WRITES, Some(rows), cause)
+    }
+
     pub fn new(model: &str, records: Option<u64>, cause: LossCause) -> Self {
         Self {
             model: model.to_owned(),

@@ -6,9 +6,6 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::status::{LossCause, LostData};
-use crate::plans::data_policy::REPLICATED_WRITES;
-
 /// How many tables a message names.
 const NAMED_MAX: usize = 5;
 
@@ -23,12 +20,6 @@ impl TableGaps {
 
     pub fn lacks_rows(&self) -> bool {
         self.0.values().any(|rows| *rows < 0)
-    }
-
-    /// Returns the loss to report, which counts each row as one write.
-    pub fn loss(&self, cause: LossCause) -> LostData {
-        let rows = self.0.values().map(|rows| rows.unsigned_abs()).sum();
-        LostData::new(REPLICATED_WRITES, Some(rows), cause)
     }
 }
 

@@ -108,6 +108,7 @@ pub use input::{
 };
 pub use ledger::{Ledger, Phase, Work};
 pub use memory::Host;
+pub use runs::LastExit;
 
 /// Processes one input and returns the actions to perform, in order.
 ///

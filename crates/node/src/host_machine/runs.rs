@@ -90,6 +90,26 @@ struct Tally {
     latest: Process,
 }
 
+/// What the checks of the data need to know about the last run that ended.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LastExit {
+    cause: Option<Cause>,
+    /// The process that the host has seen running since.
+    pub successor: Option<Process>,
+}
+
+impl LastExit {
+    /// Whether nothing shows that the run was asked to stop. Only `was_daemon_stopped` tells an orderly
+    /// reboot from a power cut.
+    pub const fn may_be_crash(self, was_daemon_stopped: bool) -> bool {
+        match self.cause {
+            Some(Cause::Operator | Cause::Host) => false,
+            Some(Cause::Reboot) => !was_daemon_stopped,
+            Some(Cause::Crash | Cause::Unknown) | None => true,
+        }
+    }
+}
+
 impl Tally {
     /// Returns the tally after `run`, given the tally before it.
     fn add(before: Option<Self>, run: &Run) -> Option<Self> {
@@ -215,10 +235,15 @@ impl Ledger {
         Tally::count_for(self.runs.tally(), self.expected.digest)
     }
 
-    /// Whether the last run that ended has crashed, or ended without a known request.
-    pub fn has_last_run_crashed(&self) -> bool {
-        let last_end = self.runs.runs.iter().rev().find_map(|run| run.end);
-        last_end.is_some_and(|end| matches!(end.cause, Cause::Crash | Cause::Unknown))
+    /// Returns how the last run ended, and which process has followed it.
+    pub fn last_exit(&self) -> LastExit {
+        let runs = &self.runs.runs;
+        let open_run = runs.last().filter(|run| run.end.is_none());
+        let last_end = runs.iter().rev().find_map(|run| run.end);
+        LastExit {
+            cause: last_end.map(|end| end.cause),
+            successor: open_run.map(|run| run.process),
+        }
     }
 
     /// Returns how often the current binary is known to have crashed in the hour before `now_ms`, on

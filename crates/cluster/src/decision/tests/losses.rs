@@ -128,7 +128,7 @@ fn hung_node_in_its_rollback_precedes_its_loss() {
         "n2 is unhealthy, and is being rolled back to 1.0.0: no response"
     );
     assert_eq!(commands(&with_loss[0]), ["watch p-1"]);
-    assert_eq!(with_loss[1].code, "data_lost");
+    assert!(with_loss[1..].iter().any(|it| it.code == "data_lost"));
 
     fixture.node(2).losses.clear();
     assert!(!waits(&fixture).iter().any(Wait::explains_loss));

@@ -57,7 +57,11 @@ pub(crate) struct RunMonitor<'a> {
     secrets: SecretsUpkeep<'a>,
     /// The result of the last pass's probe. A change makes the waiting checks due at once.
     probed: Option<Binaries>,
-    exit_pace: Pace,
+    /// The process of the followed run, until `note_exit` has handled its exit.
+    watched: Option<ProcessIdentity>,
+    files_pace: Pace,
+    run_pace: Pace,
+    outbox_pace: Pace,
     carry_pace: Pace,
     reading_pace: Pace,
     replacement_pace: Pace,
@@ -72,7 +76,10 @@ impl<'a> RunMonitor<'a> {
             protector,
             secrets: SecretsUpkeep::new(protector),
             probed: None,
-            exit_pace: Pace::default(),
+            watched: None,
+            files_pace: Pace::default(),
+            run_pace: Pace::default(),
+            outbox_pace: Pace::default(),
             carry_pace: Pace::default(),
             reading_pace,
             replacement_pace: Pace::default(),
@@ -98,8 +105,13 @@ impl<'a> RunMonitor<'a> {
         let Some(state) = self.protector.state_file.published() else {
             return Wakeup::Done;
         };
+        self.watched = followed_process(&state).or(self.watched);
+        if state.was_daemon_stopped && self.watched.is_some() {
+            // The next pass repeats this if it fails.
+            let _ = self.protector.state_file.record_daemon_stop(false).await;
+        }
         for step in self.choose_steps(&state).await {
-            let exit = wait_for_exit(self.followed_process());
+            let exit = wait_for_exit(self.watched);
             tokio::select! {
                 () = Box::pin(self.run_step(step, &state)) => {}
                 () = exit => return Wakeup::Exit,
@@ -112,10 +124,14 @@ impl<'a> RunMonitor<'a> {
 
     async fn choose_steps(&mut self, state: &State) -> Vec<FollowUp> {
         let protector = self.protector;
+        if followed_process(state).is_some() {
+            self.files_pace = Pace::default();
+        }
         let probed = protector.probed_binaries.get();
         if self.probed != probed {
             self.probed = probed;
-            self.exit_pace = Pace::default();
+            self.carry_pace = Pace::default();
+            self.run_pace = Pace::default();
             self.replacement_pace = Pace::default();
         }
         let carry = match self.carry_pace.is_due() {
@@ -147,8 +163,9 @@ impl<'a> RunMonitor<'a> {
     /// Runs a step if its pace allows that, and sets the pause before its repeat.
     async fn run_step(&mut self, step: FollowUp, state: &State) {
         match step {
-            FollowUp::CheckExit { .. } | FollowUp::EndPlan { .. } | FollowUp::BeginFollowing => {
-                self.update_run(step).await;
+            FollowUp::InspectFiles => update_run(self.protector, step, &mut self.files_pace).await,
+            FollowUp::CompareRun { .. } | FollowUp::EndPlan { .. } | FollowUp::BeginFollowing => {
+                update_run(self.protector, step, &mut self.run_pace).await;
             }
             FollowUp::Carry { step, .. } => match self.secrets.run(step, state).await {
                 Ok(()) => self.carry_pace.pause(PASS_INTERVAL),
@@ -163,24 +180,6 @@ impl<'a> RunMonitor<'a> {
     fn back_off_carry(&mut self, why: &DataError) {
         tracing::warn!(%why, "cannot check or import the secrets after a restart");
         self.carry_pace.back_off(PASS_INTERVAL * 2, RETRY_MAX);
-    }
-
-    async fn update_run(&mut self, step: FollowUp) {
-        if !self.exit_pace.is_due() {
-            return;
-        }
-        match try_follow_up(self.protector, step).await {
-            Ok(Attempt::Locked) => self.exit_pace.extend_to(EXIT_RETRY_MIN),
-            Ok(Attempt::Done) if self.followed_process().is_some() => {
-                self.exit_pace = Pace::default();
-            }
-            result => {
-                if let Err(why) = result {
-                    tracing::warn!(%why, "cannot check the data after the database's exit");
-                }
-                self.exit_pace.back_off(EXIT_RETRY_MIN, RETRY_MAX);
-            }
-        }
     }
 
     async fn refresh_reading(&mut self) {
@@ -258,15 +257,11 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
-    fn followed_process(&self) -> Option<ProcessIdentity> {
-        let state = self.protector.state_file.published()?;
-        followed_process(&state)
-    }
-
     async fn wait_for_next_pass(&mut self) -> Wakeup {
-        let exit = wait_for_exit(self.followed_process());
+        let exit = wait_for_exit(self.watched);
+        let retries = [&self.files_pace, &self.run_pace].map(Pace::next);
         let regular = Instant::now() + PASS_INTERVAL;
-        let next_pass = self.exit_pace.next().map_or(regular, |it| it.min(regular));
+        let next_pass = retries.into_iter().flatten().fold(regular, Instant::min);
         let wait = async {
             self.secrets.check_access().await;
             sleep_until(next_pass).await;
@@ -279,7 +274,9 @@ impl<'a> RunMonitor<'a> {
 
     /// Looks at the files at once, without the lock, and makes the checks of an exit due.
     async fn note_exit(&mut self) {
-        self.exit_pace = Pace::default();
+        self.watched = None;
+        self.files_pace = Pace::default();
+        self.run_pace = Pace::default();
         self.carry_pace = Pace::default();
         let site = &self.protector.site;
         if let Some(state) = self.protector.state_file.published()
@@ -287,13 +284,23 @@ impl<'a> RunMonitor<'a> {
             && site.adapter.surveys_files()
             && let Some(location) = site.location_of(state.last_launch())
         {
-            self.protector.files_at_exit.record(location).await;
+            self.protector
+                .files_at_exit
+                .record(&site.adapter, location)
+                .await;
         }
     }
 
-    async fn report_outbox<F: Future<Output = bool>>(&self, report: impl Fn(Delivery) -> F) {
-        if let Err(why) = Box::pin(deliver(self.protector, report)).await {
-            tracing::warn!(%why, "cannot record that a finding was reported");
+    async fn report_outbox<F: Future<Output = bool>>(&mut self, report: impl Fn(Delivery) -> F) {
+        if !self.outbox_pace.is_due() {
+            return;
+        }
+        match Box::pin(deliver(self.protector, report)).await {
+            Ok(()) => self.outbox_pace = Pace::default(),
+            Err(why) => {
+                tracing::warn!(%why, "cannot record that a finding was reported");
+                self.outbox_pace.back_off(PASS_INTERVAL, RETRY_MAX);
+            }
         }
     }
 }
@@ -310,6 +317,27 @@ enum Attempt {
     Done,
     /// Another step of the data checks has the lock, or needs it.
     Locked,
+}
+
+/// Runs a step that records an exit or the next run. It is repeated, ever less often, until the records
+/// follow a process that is alive.
+async fn update_run(protector: &Protector, step: FollowUp, pace: &mut Pace) {
+    if !pace.is_due() {
+        return;
+    }
+    let result = try_follow_up(protector, step).await;
+    let state = protector.state_file.published();
+    let is_following = state.is_some_and(|it| followed_process(&it).is_some());
+    match result {
+        Ok(Attempt::Locked) => pace.extend_to(EXIT_RETRY_MIN),
+        Ok(Attempt::Done) if is_following => *pace = Pace::default(),
+        result => {
+            if let Err(why) = result {
+                tracing::warn!(%why, "cannot check the data after the database's exit");
+            }
+            pace.back_off(EXIT_RETRY_MIN, RETRY_MAX);
+        }
+    }
 }
 
 async fn try_follow_up(protector: &Protector, step: FollowUp) -> Result<Attempt, DataError> {

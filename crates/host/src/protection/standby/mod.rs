@@ -290,7 +290,7 @@ impl Standby {
     }
 
     /// Takes the last sample if the plan has just ended. A daemon that stops without it could not tell
-    /// the reboot that follows from one during the plan.
+    /// the reboot that follows from one during the plan. Also records that the daemon has stopped in order.
     pub async fn finish_before_exit(&self) -> Result<(), DataError> {
         if self.lock_record().await?.coverage.is_some() {
             let _ = timeout(REPLICA_LAG, self.plan_end()).await;
@@ -300,7 +300,9 @@ impl Standby {
         if link.applied().is_some() && link.active_plan().is_none() {
             record.observe_until_over(true).await;
         }
-        record.save().await
+        record.save().await?;
+        drop(record);
+        self.state_file.record_daemon_stop(true).await
     }
 
     /// Watches a replicating node before its rehearsal, which may come late or never.

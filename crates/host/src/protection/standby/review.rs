@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aegis_updates_host_os::MutexExt as _;
 use aegis_updates_model::data::error::DataError;
-use aegis_updates_model::data::status::LossCause;
+use aegis_updates_model::data::status::{LossCause, LostData};
 use aegis_updates_node::data::missed_writes::{
     Evidence, PeersSql, SqlDigests, Verdict, judge_ended, judge_ongoing,
 };
@@ -203,7 +203,8 @@ impl RecordGuard<'_> {
             Verdict::Gaps(gaps) => {
                 self.outage = None;
                 self.unreported.retain(|loss| *loss != possible_loss());
-                self.unreported.push(gaps.loss(LossCause::Interrupted));
+                self.unreported
+                    .push(LostData::of_gaps(&gaps, LossCause::Interrupted));
                 self.note([Note::Gaps(gaps.clone())]);
                 *self.standby.table_gaps.locked() = gaps;
             }

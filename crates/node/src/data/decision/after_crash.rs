@@ -6,16 +6,20 @@
 //! | The model | Result |
 //! |---|---|
 //! | Has a file from which the next run reads nothing | A loss |
-//! | Is empty, and the run that exited left a valid file | No loss: clients emptied it |
-//! | Is empty, and the next run has rewritten the file | A possible loss, if the exit was a crash |
-//! | Is empty, and no file shows why | A possible loss |
+//! | Is empty, and the run that exited left a valid file without records | No loss: clients emptied it |
+//! | Is empty, and no run has written its file since the last reading | A possible loss |
+//! | Is empty otherwise, after a crash | A possible loss |
+//! | Is empty otherwise, after a clean stop | A possible loss only if the binary has changed, or another model is empty too |
 //! | Has fewer records | No loss |
 //!
 //! After a crash, a lower count that is no loss is still a finding.
 
+use std::collections::BTreeSet;
+
 use aegis_updates_model::data::{
     CopyId, ExitFiles, Finding, LossCause, LostData, Reading, models_of,
 };
+use aegis_updates_model::plans::data_policy::SQL;
 
 /// What is known about a run that has exited.
 pub(crate) struct Exit<'a> {
@@ -24,29 +28,32 @@ pub(crate) struct Exit<'a> {
     pub files: &'a ExitFiles,
     /// It crashed or was killed. Otherwise an operator or a reboot stopped it.
     pub is_crash: bool,
+    /// The next run has a binary that was installed outside a plan.
+    pub is_binary_replaced: bool,
     /// The copy that has its earlier files.
     pub copy: Option<&'a CopyId>,
 }
 
 /// Compares what the next run holds (`actual`) with the last reading.
 pub(crate) fn judge(exit: &Exit<'_>, actual: &Reading) -> Vec<Finding> {
-    let held = exit.held;
-    let unreadable = models_of(&held.unread_by(actual));
+    let unreadable = models_of(&exit.held.unread_by(actual));
+    let mut models = Vec::from_iter(exit.held.models.keys());
+    // A model that the binary does not serve is unknown, and not empty.
+    models.retain(|model| actual.items(model).is_some() && !exit.files.torn.contains(*model));
+    // The files that a replaced binary skips are still there, and `records::replacement` follows them.
+    models.retain(|model| !(exit.is_binary_replaced && unreadable.contains(*model)));
+    let emptied = models.iter().filter(|it| exit.is_emptied(it, actual));
+    // A worker empties its queue. Several models at once suggest a start on the wrong directory.
+    let are_several_empty = emptied.count() > 1;
+
     let judge_model = |model: &String| {
-        // A model that the binary does not serve is unknown, and not empty.
-        if actual.items(model).is_none() || exit.files.torn.contains(model) {
-            return None;
-        }
         if unreadable.contains(model) {
             let lost = LostData::new(model, None, LossCause::Restart);
             return Some(Finding::Lost(lost));
         }
-        let loss = held.loss(model, actual)?;
-        let is_emptied = held.has_records(model) && !actual.has_records(model);
-        let may_have_expired = loss.all_items(|model, item| held.may_expire(model, item));
-        if is_emptied
-            && !may_have_expired
-            && let Some(cause) = exit.doubt_about_empty(model)
+        let loss = exit.held.loss(model, actual)?;
+        if exit.is_emptied(model, actual)
+            && let Some(cause) = exit.doubt_about_empty(model, actual, are_several_empty)
         {
             return Some(Finding::Lost(LostData::new(model, loss.records(), cause)));
         }
@@ -54,20 +61,55 @@ pub(crate) fn judge(exit: &Exit<'_>, actual: &Reading) -> Vec<Finding> {
         exit.is_crash
             .then_some(Finding::FewerAfterCrash { loss, copy })
     };
-    held.models.keys().filter_map(judge_model).collect()
+    models.into_iter().filter_map(judge_model).collect()
 }
 
 impl Exit<'_> {
+    /// Whether the records of a whole file are gone, and cannot all have expired.
+    fn is_emptied(&self, model: &str, actual: &Reading) -> bool {
+        let Some(loss) = self.held.loss(model, actual) else {
+            return false;
+        };
+        let is_model_empty = self.held.has_records(model) && !actual.has_records(model);
+        // Each SQL database has its own file.
+        let is_database_gone =
+            model == SQL && !sql_databases(self.held).is_subset(&sql_databases(actual));
+        let may_have_expired = loss.all_items(|model, item| self.held.may_expire(model, item));
+        (is_model_empty || is_database_gone) && !may_have_expired
+    }
+
     /// Returns why a model that has become empty may be a loss, or `None` if it is none.
-    fn doubt_about_empty(&self, model: &str) -> Option<LossCause> {
-        if self.files.written.contains(model) {
+    fn doubt_about_empty(
+        &self,
+        model: &str,
+        actual: &Reading,
+        are_several_empty: bool,
+    ) -> Option<LossCause> {
+        let files = self.files;
+        // A file with tables is large even without rows. Its tables show that the next run has loaded it.
+        let has_tables = model == SQL && !sql_databases(actual).is_empty();
+        let was_left_empty =
+            files.written.contains(model) && (has_tables || !files.filled.contains(model));
+        let has_changed = files.written.contains(model) || files.rewritten.contains(model);
+        if was_left_empty {
             None
-        } else if self.files.rewritten.contains(model) {
-            self.is_crash.then_some(LossCause::Overwritten)
-        } else {
+        } else if !has_changed {
             Some(LossCause::Unexplained)
+        } else if self.is_crash {
+            Some(LossCause::Overwritten)
+        } else {
+            (self.is_binary_replaced || are_several_empty).then_some(LossCause::Unexplained)
         }
     }
+}
+
+/// Returns the SQL databases that have a table. The default database has no name.
+fn sql_databases(reading: &Reading) -> BTreeSet<Option<&str>> {
+    let tables = reading.items(SQL).into_iter().flat_map(|it| it.keys());
+    let qualified = tables.map(|table| table.split_once('/'));
+    qualified
+        .map(|it| it.map(|(database, _)| database))
+        .collect()
 }
 
 #[cfg(test)]
@@ -85,42 +127,74 @@ mod tests {
             held,
             files: &ExitFiles::default(),
             is_crash: true,
+            is_binary_replaced: false,
             copy: None,
         };
         judge(&exit, actual)
     }
 
+    /// Returns the cause of each loss. `facts` names what the files show, and how the run ended.
+    fn causes(facts: &str, held: &str, actual: &str) -> Vec<LossCause> {
+        let held = reading(held);
+        let group = |name| match facts.contains(name) {
+            true => held.models.keys().cloned().collect(),
+            false => BTreeSet::new(),
+        };
+        let files = ExitFiles {
+            torn: group("torn"),
+            written: group("left"),
+            filled: group("full"),
+            rewritten: group("replaced"),
+        };
+        let exit = Exit {
+            held: &held,
+            files: &files,
+            is_crash: facts.contains("crash"),
+            is_binary_replaced: facts.contains("downgrade"),
+            copy: None,
+        };
+        let findings = judge(&exit, &reading(actual)).into_iter();
+        let cause = |finding| match finding {
+            Finding::Lost(lost) => Some(lost.cause),
+            _ => None,
+        };
+        findings.filter_map(cause).collect()
+    }
+
     #[test]
     fn emptied_model_is_judged_by_the_run_that_wrote_its_file() {
-        for (groups, is_crash, cause, findings) in [
-            ("", true, Some(LossCause::Unexplained), 1),
-            ("", false, Some(LossCause::Unexplained), 1),
-            ("left", true, None, 1),
-            ("left", false, None, 0),
-            ("left replaced", true, None, 1),
-            ("replaced", true, Some(LossCause::Overwritten), 1),
-            ("replaced", false, None, 0),
-            ("torn replaced", true, None, 0),
+        for (facts, expected) in [
+            ("crash", Some(LossCause::Unexplained)),
+            ("stop", Some(LossCause::Unexplained)),
+            ("crash left", None),
+            ("crash left replaced", None),
+            ("crash left full replaced", Some(LossCause::Overwritten)),
+            ("crash replaced", Some(LossCause::Overwritten)),
+            ("crash torn replaced", None),
+            ("stop replaced", None),
+            ("stop left full replaced", None),
+            ("downgrade left full replaced", Some(LossCause::Unexplained)),
         ] {
-            let group = |name| groups.contains(name).then(|| "keys".to_owned());
-            let files = ExitFiles {
-                torn: group("torn").into_iter().collect(),
-                written: group("left").into_iter().collect(),
-                rewritten: group("replaced").into_iter().collect(),
-            };
-            let exit = Exit {
-                held: &reading("keys=20 sql/a=3"),
-                files: &files,
-                is_crash,
-                copy: None,
-            };
-            let found = judge(&exit, &reading("keys=0 sql/a=4"));
-            assert_eq!(found.len(), findings, "{groups}, {is_crash}: {found:?}");
-            match cause {
-                Some(cause) => assert_eq!(found, lost("keys", Some(20), cause)),
-                None => assert!(!found.iter().any(Finding::is_lost), "{groups}"),
-            }
+            let found = causes(facts, "keys=20 sql/a=3", "keys=0 sql/a=4");
+            assert_eq!(found, Vec::from_iter(expected), "{facts}");
         }
+    }
+
+    #[test]
+    fn start_on_an_empty_directory_is_a_possible_loss() {
+        let found = causes(
+            "stop left full replaced",
+            "keys=2 graph=3",
+            "keys=0 graph=0",
+        );
+        assert_eq!(found, [LossCause::Unexplained; 2]);
+    }
+
+    #[test]
+    fn sql_is_judged_by_its_databases() {
+        assert_eq!(causes("crash left full", "sql/a=3", "sql/a=0"), []);
+        let found = causes("crash replaced", "sql/a=3 sql/shop/b=1", "sql/shop/b=1");
+        assert_eq!(found, [LossCause::Overwritten]);
     }
 
     #[test]

@@ -34,9 +34,11 @@ pub struct Binaries {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowUp {
-    /// The run has exited. Check its files, and compare the next run with the last reading.
-    /// While `is_plan_open`, a count that fails for any reason is repeated.
-    CheckExit { is_plan_open: bool },
+    /// The run has exited. Look for torn files, before the next run overwrites them.
+    InspectFiles,
+    /// Compare the next run with the last reading. While `is_plan_open`, a count that fails for any
+    /// reason is repeated.
+    CompareRun { is_plan_open: bool },
     /// The plan that restarted the node has ended. Delete a copy that stayed only for that plan.
     EndPlan { keeps_following: bool },
     /// Begin to follow a run that no plan has verified.
@@ -59,34 +61,34 @@ pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
     if records.restart().is_some() {
         return Vec::new();
     }
-    let (urgent, background) = match run_step(records, facts) {
-        Some(FollowUp::RefreshReading) => (None, Some(FollowUp::RefreshReading)),
-        step => (step, None),
-    };
-    let carry = carry_step(records, facts);
-    let replacement = replacement_step(records, facts);
-    let tables = tables_step(records, facts);
-    [urgent, carry, replacement, tables, background]
-        .into_iter()
-        .flatten()
-        .collect()
+    let has_exited = records.crash_watch().is_some() && !facts.is_run_alive;
+    let steps = [
+        has_exited.then_some(FollowUp::InspectFiles),
+        // Clients lack their secrets until the import, so it precedes every count.
+        carry_step(records, facts),
+        run_step(records, facts),
+        replacement_step(records, facts),
+        tables_step(records, facts),
+    ];
+    steps.into_iter().flatten().collect()
 }
 
 fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
-    let is_idle = facts.plan == PlanActivity::Idle && !facts.is_node_failing;
-    let is_idle_and_serving = is_idle && facts.serving.is_some();
+    let is_plan_open = facts.plan != PlanActivity::Idle || facts.is_node_failing;
+    let is_serving = facts.serving.is_some();
     let Some(watch) = records.crash_watch() else {
-        let may_begin = is_idle_and_serving && facts.knows_files && !records.is_uncountable();
-        return may_begin.then_some(FollowUp::BeginFollowing);
+        let can_follow = is_serving && facts.knows_files && !records.is_uncountable();
+        return (can_follow && !is_plan_open).then_some(FollowUp::BeginFollowing);
     };
     if !facts.is_run_alive {
-        let is_plan_open = !is_idle;
-        Some(FollowUp::CheckExit { is_plan_open })
-    } else if is_idle && !watch.has_plan_ended() {
+        is_serving.then_some(FollowUp::CompareRun { is_plan_open })
+    } else if is_plan_open {
+        None
+    } else if !watch.has_plan_ended() {
         let keeps_following = facts.knows_files;
         Some(FollowUp::EndPlan { keeps_following })
     } else {
-        is_idle_and_serving.then_some(FollowUp::RefreshReading)
+        is_serving.then_some(FollowUp::RefreshReading)
     }
 }
 

@@ -48,29 +48,36 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// Checks the files of the run that has exited, and compares the next run once that can be counted.
-    pub(super) async fn check_exit(&mut self, is_plan_open: bool) -> Result<(), DataError> {
+    /// Records the exit of the followed run, and checks its files. Returns the next run, if there is one.
+    pub(super) async fn inspect_exit(&mut self) -> Result<Option<(Run, Digest)>, DataError> {
         let unix_ms = self.host.unix_ms();
         let successor = self.observe_run().await?;
         self.notice_crash(unix_ms).await;
-        // The count can be slow, and the evidence of a torn file does not return.
         self.store().await?;
+        Ok(successor)
+    }
+
+    /// Compares the next run with the last reading, and follows it from then on.
+    pub(super) async fn compare_run(&mut self, is_plan_open: bool) -> Result<(), DataError> {
+        let unix_ms = self.host.unix_ms();
+        let successor = self.inspect_exit().await?;
         let watch = self.records.crash_watch();
         let is_due = watch.is_some_and(CrashWatch::is_comparison_due);
         let has_plan_ended = watch.is_some_and(CrashWatch::has_plan_ended);
         let Some((run, binary)) = successor.filter(|_| is_due) else {
             return Ok(());
         };
+        if has_plan_ended && self.host.has_crashed().is_none() {
+            return Ok(());
+        }
         let counted = match self.host.count(Sampling::Once).await {
             Ok(counted) => counted,
             Err(_) if is_plan_open => return Ok(()),
             Err(why) if has_plan_ended && why.is_interruption() => return Ok(()),
-            // The run is followed without a reading. The plan that expected one says so.
+            // The run is followed without a reading.
             Err(why) => {
-                if !has_plan_ended {
-                    let findings = vec![Finding::NotCompared(why)];
-                    self.records.record_crash_findings(findings);
-                }
+                let findings = vec![Finding::NotCompared(why)];
+                self.records.record_crash_findings(findings);
                 Reading::default()
             }
         };
@@ -136,6 +143,9 @@ impl<H: DataHost> Step<'_, H> {
         }
         if !watch.is_comparison_due() {
             self.records.record_unsaved_exit(unix_ms);
+        } else if running.is_none() && self.host.has_crashed() == Some(false) {
+            // An operator who has stopped the database may be writing its files, as in a restore.
+            return;
         }
         let until_ms = running.map_or(unix_ms, |next| next.started_unix_ms);
         self.inspect_files(until_ms).await;
@@ -195,14 +205,12 @@ impl<H: DataHost> Step<'_, H> {
         let Some(watch) = self.records.crash_watch() else {
             return;
         };
-        // The files of a binary that was replaced by hand are still there. `replacement` judges them.
-        if watch.has_plan_ended() && watch.binary().is_some_and(|it| it != binary) {
-            return;
-        }
+        let is_same_binary = watch.binary().is_none_or(|it| it == binary);
         let exit = Exit {
             held: &watch.held().only(|model| !settled.contains(model)),
             files: watch.files(),
-            is_crash: !watch.has_plan_ended() || self.host.has_crashed(),
+            is_crash: !watch.has_plan_ended() || self.host.has_crashed() != Some(false),
+            is_binary_replaced: watch.has_plan_ended() && !is_same_binary,
             copy: watch.copy(),
         };
         let findings = after_crash::judge(&exit, actual);

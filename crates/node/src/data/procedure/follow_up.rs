@@ -19,7 +19,8 @@ pub async fn follow_up(host: &mut impl DataHost, due: FollowUp) -> Result<(), Da
         return Ok(());
     }
     match due {
-        FollowUp::CheckExit { is_plan_open } => step.check_exit(is_plan_open).await,
+        FollowUp::InspectFiles => step.inspect_exit().await.map(drop),
+        FollowUp::CompareRun { is_plan_open } => step.compare_run(is_plan_open).await,
         FollowUp::EndPlan { keeps_following } => step.end_plan(keeps_following).await,
         FollowUp::BeginFollowing => step.begin_following().await,
         FollowUp::RefreshReading => step.refresh_reading().await,

@@ -68,7 +68,8 @@ pub trait DataHost {
     async fn exit_files(&mut self, unix_ms: Range<u64>) -> Result<ExitFiles, DataError>;
 
     /// Whether the last run that ended has crashed, according to the ledger's record of runs.
-    fn has_crashed(&self) -> bool;
+    /// `None` until that record has caught up with what `observe_process` last found.
+    fn has_crashed(&self) -> Option<bool>;
 
     async fn has_secrets(&mut self) -> Result<bool, DataError>;
 

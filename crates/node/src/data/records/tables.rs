@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_model::data::carry::Run;
 use aegis_updates_model::data::table_gaps::TableGaps;
-use aegis_updates_model::data::{Items, LossCause};
+use aegis_updates_model::data::{Items, LossCause, LostData};
 use serde::{Deserialize, Serialize};
 
 use super::{CrashWatch, Records};
@@ -39,7 +39,8 @@ impl Records {
     /// Puts the loss behind these gaps in the outbox.
     pub(crate) fn record_table_gaps(&mut self, gaps: TableGaps) {
         if !gaps.is_empty() {
-            self.outbox.add_missed_writes(gaps.loss(LossCause::Outage));
+            self.outbox
+                .add_missed_writes(LostData::of_gaps(&gaps, LossCause::Outage));
             self.table_gaps = gaps;
         }
     }

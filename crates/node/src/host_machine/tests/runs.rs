@@ -178,6 +178,7 @@ fn count_stored_without_runs_continues() {
         harness.disk = serde_json::from_value::<Ledger>(stored).unwrap();
         assert_eq!(harness.disk.crash_count(), 3);
 
+        harness.applied.is_plan_active = true;
         harness.model.pid += 1;
         harness.crash();
         harness.run_for(1_000);

@@ -110,10 +110,15 @@ impl ModelHost<'_> {
     }
 
     /// Runs the steps that are due between restarts, and returns what the daemon then reports.
-    pub fn follow_up(&mut self, facts: &Facts) -> Delivery {
+    pub fn follow_up(&mut self, facts: &Facts, is_periodic: bool) -> Delivery {
         for step in due_steps(&self.host.data.records, facts) {
-            // A daemon counts an idle database only every few minutes.
-            if step == FollowUp::RefreshReading && !self.random.percent(1) {
+            // This stands for the pauses that a daemon keeps between the repeats of a step.
+            let is_paused = match step {
+                FollowUp::RefreshReading => !is_periodic || !self.random.percent(1),
+                FollowUp::Carry { .. } | FollowUp::CheckReplacement { .. } => !is_periodic,
+                _ => false,
+            };
+            if is_paused {
                 continue;
             }
             self.host.data.step = StepFacts::default();
@@ -133,9 +138,8 @@ impl ModelHost<'_> {
         delivery
     }
 
-    /// Returns what a daemon knows about its database. Only a periodic pass looks at the secrets
-    /// and the installed binary.
-    pub fn facts(&self, plan: PlanActivity, is_node_failing: bool, is_periodic: bool) -> Facts {
+    /// Returns what a daemon knows about its database.
+    pub fn facts(&self, plan: PlanActivity, is_node_failing: bool) -> Facts {
         let data = &self.host.data;
         let is_running = |run: Run| self.run().is_some_and(|it| it.is_same_as(run));
         let carry = data.records.carry();
@@ -148,7 +152,7 @@ impl ModelHost<'_> {
             has_export_file: !data.export.is_empty(),
             has_vault_changed: carry.has_changed(data.vault_written_at),
         };
-        let follows_secrets = is_periodic && self.config.uses_vault && data.records.is_checked();
+        let follows_secrets = self.config.uses_vault && data.records.is_checked();
         let is_healthy = self.host.is_healthy(self.now_ms);
         let running = self.host.model.running_digest();
         let followed = data.records.crash_watch().and_then(CrashWatch::run);
@@ -158,12 +162,10 @@ impl ModelHost<'_> {
             is_run_alive: followed.is_some_and(is_running),
             knows_files: true,
             has_peers: false,
-            serving: running
-                .filter(|_| is_periodic && is_healthy)
-                .map(|running| Binaries {
-                    running,
-                    installed: self.host.model.installed,
-                }),
+            serving: running.filter(|_| is_healthy).map(|running| Binaries {
+                running,
+                installed: self.host.model.installed,
+            }),
             carry: follows_secrets.then_some(carry_facts),
         }
     }

@@ -379,8 +379,8 @@ impl DataHost for ModelHost<'_> {
         Ok(files)
     }
 
-    fn has_crashed(&self) -> bool {
-        !self.host.crashes.is_empty()
+    fn has_crashed(&self) -> Option<bool> {
+        Some(!self.host.crashes.is_empty())
     }
 
     async fn has_secrets(&mut self) -> Result<bool, DataError> {

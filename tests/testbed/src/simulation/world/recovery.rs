@@ -234,8 +234,8 @@ impl World {
         let machine = member.agent.machine.as_ref();
         let is_node_failing = machine.is_none_or(|it| it.is_failing());
         let delivery = self.with_data(id, |it| {
-            let facts = it.facts(plan, is_node_failing, is_periodic);
-            it.follow_up(&facts)
+            let facts = it.facts(plan, is_node_failing);
+            it.follow_up(&facts, is_periodic)
         });
         let Some(delivery) = delivery.filter(|it| !it.is_empty()) else {
             return;

@@ -1,17 +1,18 @@
 //! Reads from Aegis's files how its last process has exited: whether it completed a save, and whether
 //! it was cut off while it rewrote a file.
 
+use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use aegis_updates_host_os::files::{Error, io_context};
-use aegis_updates_model::data::ModelFile;
+use aegis_updates_model::data::{FileState, ModelFile};
 
 use super::super::count::models::{DOCUMENTS, KEYS, SERIES, SQL};
 use super::series::SERIES_FILE;
-use super::settled::{Extent, read_extent};
-use super::{ACCOUNT_MODELS, Json, collection_file, data_files, json_files};
+use super::settled::{Extent, read_extent, version};
+use super::{ACCOUNT_MODELS, EMPTY_FILE_BYTES_MAX, Json, collection_file, data_files, json_files};
 use crate::copies::DataDir;
 
 /// Whether a save has ended since this time, and no later one has begun. A save writes the keys first,
@@ -25,8 +26,12 @@ pub fn has_saved_since<E>(
     Ok(last_ms >= Some(unix_ms) && last_ms >= first_ms)
 }
 
-/// Describes each file of the models, and the directories in which they create files. Blocking.
-pub fn model_files(data: &DataDir) -> Result<Vec<ModelFile>, Error> {
+/// Describes each file of the models, and the directories in which they create files. `added` has
+/// the files of the models beyond the original ones, by model. Blocking.
+pub fn model_files(
+    data: &DataDir,
+    added: &BTreeMap<String, Vec<String>>,
+) -> Result<Vec<ModelFile>, Error> {
     let mut names = Vec::new();
     let accounts = ACCOUNT_MODELS.map(|it| (it.name, it.file()));
     let directories = [DOCUMENTS, SQL].map(|it| (it.name, it.file()));
@@ -40,32 +45,48 @@ pub fn model_files(data: &DataDir) -> Result<Vec<ModelFile>, Error> {
     for name in json_files(data, SQL.file())? {
         names.push((SQL.name, format!("{}/{name}.json", SQL.file())));
     }
-    let describe = |(model, name): &(&str, String)| describe(data, model, name).transpose();
-    names.iter().filter_map(describe).collect()
+    let mut files = Vec::new();
+    for (model, name) in names {
+        files.extend(describe(data, model, &name)?);
+    }
+    for (model, names) in added {
+        for name in names {
+            // In an unknown format, a file without bytes may be valid or torn, so it shows nothing.
+            let file = describe(data, model, name)?;
+            files.extend(file.filter(|it| it.state != FileState::Torn));
+        }
+    }
+    Ok(files)
 }
 
-/// A compressed file that is cut off is not recognized here. The next count finds that it yields nothing.
+/// A compressed file that is cut off counts as filled, so its model is a possible loss if it is then empty.
 fn describe(data: &DataDir, model: &str, name: &str) -> Result<Option<ModelFile>, Error> {
     let entry = Path::new(name);
     let Some(metadata) = data.inspect(entry)? else {
         return Ok(None);
     };
-    let model_file = |written_unix_ms, is_torn| ModelFile {
+    let model_file = |written_unix_ms, state| ModelFile {
         model: model.to_owned(),
         written_unix_ms,
-        is_torn,
+        state,
     };
     if metadata.is_dir() {
-        return Ok(modified_unix_ms(&metadata).map(|unix_ms| model_file(unix_ms, false)));
+        return Ok(modified_unix_ms(&metadata).map(|unix_ms| model_file(unix_ms, FileState::Empty)));
     }
     let failed = |error| io_context("read", &data.path().join(entry))(error);
     let file = data.open_file(entry)?;
     let ends = read_extent(&file, Extent::Ends, metadata.len()).map_err(failed)?;
     let is_json = name.ends_with(".json") && matches!(ends.first(), Some(b'[' | b'{'));
     let is_cut_off = metadata.len() == 0 || (is_json && Json::of(&ends).is_none());
+    let state = match metadata.len() {
+        _ if is_cut_off => FileState::Torn,
+        ..=EMPTY_FILE_BYTES_MAX => FileState::Empty,
+        _ => FileState::Filled,
+    };
     // The time is read last, so that it shows a write of the next process during this read.
-    let metadata = file.metadata().map_err(failed)?;
-    Ok(modified_unix_ms(&metadata).map(|unix_ms| model_file(unix_ms, is_cut_off)))
+    let (_, modified) = version(&file).map_err(failed)?;
+    let modified_ms = u64::try_from(modified.as_millis()).ok();
+    Ok(modified_ms.map(|unix_ms| model_file(unix_ms, state)))
 }
 
 fn modified_unix_ms(metadata: &Metadata) -> Option<u64> {
@@ -84,7 +105,19 @@ mod tests {
     use super::*;
 
     fn exit_files(data: &DataDir) -> ExitFiles {
-        ExitFiles::of(model_files(data).unwrap(), &(1_000..2_000))
+        let added = [("objects".to_owned(), vec!["objects.ncb".to_owned()])].into();
+        ExitFiles::of(model_files(data, &added).unwrap(), &(1_000..2_000))
+    }
+
+    #[test]
+    fn added_model_is_filled_or_empty_but_never_torn() {
+        for (bytes, expected) in [(0, (0, 0)), (20, (1, 0)), (200, (1, 1))] {
+            let directory = tempfile::tempdir().unwrap();
+            write(directory.path(), "objects.ncb", &vec![b'N'; bytes], 1_500);
+            let files = exit_files(&DataDir::open(directory.path(), None).unwrap());
+            assert_eq!((files.written.len(), files.filled.len()), expected);
+            assert!(files.torn.is_empty());
+        }
     }
 
     #[test]
