@@ -18,7 +18,7 @@ prepare() {
 }
 
 # The script's text is unchanged, but it inherits two functions. One gives `ssh` the lab's names and key. The other
-# makes time pass faster between retries, because the script repeats a failing check for 15 minutes.
+# makes time pass faster between retries, so that a run that never reaches OK ends sooner.
 # shellcheck disable=SC2317,SC2329 # The script calls them.
 run() {
     ssh() { command ssh -F ssh_config "$@"; }

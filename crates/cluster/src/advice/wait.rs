@@ -163,6 +163,14 @@ impl Wait {
         self.code == UNHEALTHY_IN_ROLLBACK
     }
 
+    /// Returns the kind by which the conditions are ordered.
+    pub fn urgency(&self) -> WaitKind {
+        match self.explains_loss() {
+            true => WaitKind::NeedsPerson,
+            false => self.kind,
+        }
+    }
+
     /// Attributes the condition to `plan`, for use when several plans are active.
     pub fn for_plan(mut self, plan: PlanId) -> Self {
         self.plan = Some(plan);

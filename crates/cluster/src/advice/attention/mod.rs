@@ -143,11 +143,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
             && [HOST_TROUBLE, DRIFTED, DATABASE_DOWN].contains(&wait.code.as_str())
             && host_advises_downgrade(view, wait)
     };
-    let urgency = |wait: &Wait| match wait.explains_loss() {
-        true => WaitKind::NeedsPerson,
-        false => wait.kind,
-    };
-    waits.sort_by_key(|wait| (urgency(wait), is_deferred(wait)));
+    waits.sort_by_key(|wait| (wait.urgency(), is_deferred(wait)));
     waits
 }
 

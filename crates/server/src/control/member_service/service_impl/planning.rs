@@ -35,7 +35,7 @@ impl MemberService {
         let repository = state.repositories.get(&());
         let metadata_ms = wall_clock::metadata_time_ms(&state, self.wall_ms());
         waits.extend(repository.and_then(|it| repository_expiry::wait(it, metadata_ms)));
-        waits.sort_by_key(|wait| wait.kind);
+        waits.sort_by_key(Wait::urgency);
         LeaderResponse::Known(waits)
     }
 }
