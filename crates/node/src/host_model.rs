@@ -1,9 +1,12 @@
-//! The model of a host: its binaries, its database process and its drain, and what each `Effect`
-//! does to them. The dry run and every test without a real host use it, and add their own timing,
-//! faults, health and data.
+//! An in-memory simulation of a host: its binaries, its database process and whether it is drained, and
+//! what each `Effect` does to them. The dry run and every test without a real host use it, and add
+//! their own timing, faults, health and data.
 //!
-//! It describes the executor on a host with a single binary, the built-in supervisor, no peers and
-//! no data checks. `tests/host/model_contract.rs` compares the two.
+//! An update *stages* (downloads) a release, *prepares* it as a verified file next to the install path,
+//! and *swaps* it in by renaming that file. A binary is identified by its `Digest`.
+//!
+//! The model matches the real executor on a host with a single binary, the built-in supervisor, no
+//! peers and no data checks. `tests/host/model_contract.rs` compares the two.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +38,8 @@ impl ModelProcess for Digest {
 pub struct HostModel<P = Digest> {
     /// The binary at the install path.
     pub installed: Digest,
-    /// The installed binary has no execute permission.
+    /// The *start lock* is taken: the installed binary has no execute permission, so nothing can start
+    /// it.
     pub locked: bool,
     /// The binary next to the install path, ready to be swapped in.
     pub prepared: Option<Digest>,
@@ -94,12 +98,14 @@ impl<P: ModelProcess> HostModel<P> {
         }
     }
 
-    /// Applies an effect to everything except the process. After a `Stop`, the caller ends the
-    /// process. After a `Start`, it launches one if `can_launch`. `finish` then gives the result.
+    /// Applies an effect to everything except the process, so that a caller can simulate how long a
+    /// stop or a start takes. After a `Stop`, the caller ends the process. After a `Start`, the caller
+    /// launches one if `can_launch`. `finish` then gives the result.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) fn begin(&mut self, effect: &Effect, now_ms: u64) -> Result<(), Failure> {
         match *effect {
-            // Both kinds of staging prepare the binary early, to shorten the drain.
+            // `Stage` (for an update) and `CheckBackup` (for a rollback) both prepare the binary early,
+            // to shorten the drain.
             Effect::Stage { ref target, .. } => {
                 self.staged.insert(target.digest);
                 self.prepare(target.digest, BinarySource::Staged)?;
@@ -131,6 +137,7 @@ impl<P: ModelProcess> HostModel<P> {
                     return Err(Failure::new(Permanent, "another binary is installed"));
                 }
             }
+            // These effects change nothing that the model tracks.
             Effect::WaitDrained { .. }
             | Effect::Flush { .. }
             | Effect::Data(_)
@@ -172,7 +179,7 @@ impl<P: ModelProcess> HostModel<P> {
         self.running.insert(process)
     }
 
-    /// Discards what the executor keeps in memory.
+    /// Simulates a restart of the daemon, which forgets that it has verified the prepared binary.
     #[cfg(any(test, feature = "testing"))]
     pub fn restart_daemon(&mut self) {
         self.verified = false;
@@ -192,7 +199,8 @@ impl<P: ModelProcess> HostModel<P> {
         self.running.as_ref().map(P::digest)
     }
 
-    /// The current binary is saved even if it is not the requested one.
+    /// Saves the current binary for a rollback, unless `digest` is already saved. If the current binary
+    /// is not `digest`, this saves it anyway and then fails, as the executor does.
     fn back_up(&mut self, digest: Digest) -> Result<(), Failure> {
         if !self.backups.contains(&digest) {
             let current = self.running_digest().unwrap_or(self.installed);
@@ -204,7 +212,8 @@ impl<P: ModelProcess> HostModel<P> {
         Ok(())
     }
 
-    /// A copy that fails has already removed the file that was prepared before.
+    /// Copies the binary `digest` next to the install path, and verifies it. As in the executor, a
+    /// failed copy has already removed the file that was prepared before.
     fn prepare(&mut self, digest: Digest, from: BinarySource) -> Result<(), Failure> {
         if self.prepared != Some(digest) {
             self.verified = false;
@@ -230,7 +239,11 @@ impl<P: ModelProcess> HostModel<P> {
         Ok(())
     }
 
-    /// A verified file is renamed even if the same binary is already installed.
+    /// Installs the prepared binary, with the start lock if `locked`. Fails if the restart permit
+    /// `is_expired`.
+    ///
+    /// If `digest` is already installed, this succeeds without a change, unless a verified file with
+    /// that digest is prepared. That file is then swapped in as usual.
     fn swap(&mut self, digest: Digest, is_expired: bool, locked: bool) -> Result<(), Failure> {
         let is_prepared = self.prepared == Some(digest);
         if self.installed == digest && !(is_prepared && self.verified) {

@@ -46,14 +46,16 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a drain request is repeated. Some databases undo a drain automatically: the Aegis
 /// database does so with its next heartbeat, within five seconds.
 const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-/// Keeps a hung probe from blocking the next one. The wait for the database's response is extra, so
-/// that a database that hangs still yields a result.
+/// The time that a probe may spend on inspecting the process, so that a hung probe cannot block the
+/// next one. The timeout for the database's response is added to it, so a hung database still yields a
+/// result.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(INSPECTION_MAX.0);
-/// How long the request for a drain permit waits for `HostEffects::before_drain`. It is half of the
-/// permit's lease.
+/// How long the request for a drain permit waits for `HostEffects::before_drain`, which prepares the
+/// database's service for the restart. This is half of the permit's lease.
 const PREPARE_WAIT: Duration = Duration::from_secs(2);
-/// How long an update's final report waits for `HostEffects::after_update`. That brings the binary
-/// that several nodes share up to date, which an operator may start as soon as the plan has ended.
+/// How long an update's final report waits for `HostEffects::after_update`. If several nodes on this
+/// machine were started from one *shared binary*, that call waits until the file matches this node's
+/// update. An operator may start the shared binary as soon as the plan has ended.
 const SHARED_BINARY_WAIT: Duration = Duration::from_secs(8);
 /// Reports queue up only while another is being sent. The state machine repeats a dropped one.
 const REPORT_QUEUE_CAPACITY: usize = 16;
@@ -83,7 +85,7 @@ struct Background {
     reports: mpsc::Sender<Observation>,
     /// A health probe is running. Only one runs at a time.
     probing: bool,
-    /// A read of the statement counters is running. Only one runs at a time.
+    /// A read of the database's counters of SQL statements is running. Only one runs at a time.
     reading_statements: bool,
     /// When the latest probe started.
     probed_at: Option<Instant>,
@@ -170,17 +172,20 @@ impl Driver {
         let contact_age_ms = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
         // The time of the last contact with the cluster.
         let at_ms = since_boot_ms().saturating_sub(contact_age_ms);
-        // Tell the state machine which waits for the load balancer it may skip. This precedes the
-        // applied state, because a permit in that state may begin the drain.
+        // A drain normally waits for the load balancer. A wait is skipped if the plan marks it as
+        // optional and this host does not need it. The state machine must learn that before it gets the
+        // cluster state, because a permit in that state may begin the drain.
         if self.is_updating() {
             let (mut waits, needless) = (self.link.optional_waits(), self.effects.needless_waits());
             waits.retain(|it| needless.contains(it));
             self.step(background, Input::SkippedWaits(waits)).await?;
         }
-        // `Contact` reports when this host last knew that the cluster had a quorum. It implies that
-        // the applied state was current then, so that state must be delivered first.
+        // `Input::Contact` reports when this host last knew that the cluster had a quorum. It implies
+        // that `applied`, this member's replica of the cluster state, was current then, so `applied`
+        // must be delivered first.
         if let Some(applied) = self.link.applied() {
-            // The generation increases each time the leader gives this node a new desired state.
+            // The generation increases each time the leader gives this node a new desired state. The
+            // work on that state must not begin with a cached status of the process manager.
             if applied.generation > self.host.ledger.newest_generation {
                 self.effects.invalidate_cache();
             }
@@ -234,12 +239,13 @@ impl Driver {
         }
     }
 
-    /// Whether the host has work for which it has not yet produced a result.
+    /// Whether the host is working on a desired state, and has no final result (*answer*) for it yet.
     fn is_updating(&self) -> bool {
         let work = self.host.ledger.work.as_ref();
         work.is_some_and(|work| !work.is_answered())
     }
 
+    /// Records the result of a background task, and passes it to the state machine if it is an input.
     async fn handle_event(
         &mut self,
         background: &mut Background,
@@ -252,6 +258,8 @@ impl Driver {
                     return Ok(());
                 };
                 if let Some(protector) = self.effects.protector() {
+                    // The protector runs the data checks. Its `standby` watches for outages, in which
+                    // the database misses the writes that its peers replicate.
                     protector.standby.note_probe(&probe);
                 }
                 let previous = background.latest_probe.replace(probe.clone());
@@ -295,7 +303,9 @@ impl Driver {
         input: Input,
     ) -> Result<(), files::Error> {
         let mut actions: VecDeque<Action> = advance(&mut self.host, input, self.clock.now()).into();
-        // The data checks run outside the state machine, so pass on what they need of its state.
+        // The protector runs the data checks outside the state machine. It needs to know whether
+        // clients should still wait for the restart, whether the node is failing, and which losses the
+        // ledger has.
         if let Some(protector) = self.effects.protector() {
             protector
                 .fence
@@ -342,8 +352,8 @@ impl Driver {
     /// the same on every host, and would then take all healthy databases out of rotation.
     fn update_readiness(&self, background: &Background) {
         let newest = background.latest_probe.as_ref();
-        // Ignore the probe if it found the process and also has an error. That means that the
-        // database listens on a different port than the one that was probed.
+        // A probe that found the process and still has an error went to a port on which that process
+        // does not listen. Its result does not describe this database, so it is ignored.
         let is_usable =
             |probe: &&HealthProbe| probe.process_error.is_none() || probe.process.is_none();
         let reports_healthy = newest.filter(is_usable).map(|probe| probe.reports_healthy);
@@ -360,6 +370,7 @@ impl Driver {
         }
     }
 
+    /// Starts a health probe in the background, unless one is already running.
     fn start_probe(&self, background: &mut Background) {
         if background.probing {
             return;
@@ -439,13 +450,15 @@ impl Driver {
         });
     }
 
+    /// Asks the leader for a permit in the background, and tells the state machine if it is not
+    /// granted.
     fn request_permit(&self, background: &Background, permit: Permit) {
         let (link, events) = (self.link.clone(), background.events.clone());
         let effects = self.effects.clone();
         tokio::spawn(async move {
             if permit.kind == PermitKind::Drain {
-                // The preparation is a task of its own, so that it continues after the timeout. The
-                // drain then waits for it.
+                // The service is prepared for the restart while the node still serves. That runs as a
+                // separate task, so it continues after the timeout, and the drain then waits for it.
                 let prepared = tokio::spawn(async move { effects.before_drain().await });
                 let _ = timeout(PREPARE_WAIT, prepared).await;
             }
@@ -540,8 +553,9 @@ async fn send_reports(
     mut report_queue: mpsc::Receiver<Observation>,
     events: mpsc::UnboundedSender<DriverEvent>,
 ) {
-    // The state machine repeats a report until the log has it. Wait for the shared binary only
-    // before the first copy of the final report of a restart.
+    // The final report of a restart waits for the shared binary (see `SHARED_BINARY_WAIT`). The state
+    // machine repeats a report until the log has it, so this remembers the report that has already
+    // waited.
     let mut last_awaited = None;
     while let Some(observation) = report_queue.recv().await {
         let sequence = observation.sequence;
@@ -555,9 +569,10 @@ async fn send_reports(
         {
             let _ = timeout(SHARED_BINARY_WAIT, effects.after_update()).await;
         }
-        // If more statements fail (`Rose`), replicated writes may have failed too. Record that
-        // before sending the report. The report is repeated until the log has it, so a crash cannot
-        // skip this.
+        // `Verdict::Rose` means that more SQL statements fail on the new release than before. The
+        // writes that peers replicate may then have failed too, so record that possible loss before the
+        // report is sent. After a crash the state machine repeats the report, so the record cannot be
+        // skipped.
         if matches!(&observation.report, Report::Statements(it) if it.verdict == Verdict::Rose)
             && let Some(protector) = effects.protector()
             && let Err(why) = protector.standby.note_failing_statements().await

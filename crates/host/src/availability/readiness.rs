@@ -23,8 +23,9 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::availability::balancers::{ABSENCE_TIME, Balancers, KnownBalancers, POLL_TIMEOUT};
 
-/// Limits the time and the bytes that one poll may use.
+/// How long an agent check waits for the balancer to send its name and close the connection.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most bytes that are read of a balancer's name.
 const NAME_LEN_MAX: u64 = 256;
 /// Limits concurrent connections. Each poll is brief, so load balancers never need more.
 const MAX_CONNECTIONS: usize = 64;
@@ -35,8 +36,8 @@ pub enum State {
     Drained,
 }
 
-/// The readiness state and its reason. The reason appears in the node's status, but not on the
-/// probe ports.
+/// The readiness state and its reason. The reason appears in the node's status, and is not sent to load
+/// balancers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Readiness {
     pub state: State,
@@ -47,7 +48,7 @@ pub struct Readiness {
 #[derive(Debug, Clone)]
 pub struct ReadinessSwitch {
     current: Arc<watch::Sender<Readiness>>,
-    /// If set, the reason that the node is out of rotation whatever `current` is.
+    /// If set, the node is out of rotation for this reason, regardless of `current`. See `withhold`.
     withheld: Arc<watch::Sender<Option<&'static str>>>,
     /// The time of the last agent check on the boot-time clock, or 0 if there has been none.
     last_poll_ms: Arc<AtomicU64>,
@@ -91,8 +92,9 @@ impl ReadinessSwitch {
         });
     }
 
-    /// Keeps the node out of rotation for `reason`, until this is called with `None`. Returns
-    /// whether that is a change.
+    /// Keeps the node out of rotation for `reason`, until this is called with `None`. Returns whether
+    /// the reason has changed. The daemon uses this after a reboot, when the database may run a release
+    /// that the cluster has since replaced.
     pub fn withhold(&self, reason: Option<&'static str>) -> bool {
         self.withheld.send_replace(reason) != reason
     }
@@ -117,7 +119,8 @@ impl ReadinessSwitch {
         self.balancers.borrow().are_absent(since_boot_ms())
     }
 
-    /// Records that a hook tells a balancer of each drain.
+    /// Records that the operator has configured a hook, a command that tells a load balancer about each
+    /// drain.
     pub fn record_drain_hooks(&self) {
         self.balancers.send_modify(Balancers::record_hooks);
     }
@@ -134,13 +137,15 @@ impl ReadinessSwitch {
             .agent_check_addresses(since_boot_ms())
     }
 
-    /// Loads the previous daemon's balancers from `path`, and returns the task that keeps the file
-    /// current. Call it before any poll is served. Blocking.
+    /// Loads from `path` the load balancers that polled before the daemon restarted, so that a drain
+    /// still waits for them. Returns the task that keeps the file current. Call this before any poll is
+    /// served. Blocking.
     pub fn remember_balancers(&self, path: PathBuf) -> impl Future<Output = ()> + use<> {
         // The file exists from the first poll until the balancers count as absent.
         let mut stored = json_file::read::<KnownBalancers>(&path).unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to read the known load balancers");
-            // The file may have listed any balancer, so assume one whose view is unknown.
+            // The unreadable file may have listed any balancer. An anonymous poll keeps a drain from
+            // assuming that all of them have seen it.
             self.record_anonymous_poll();
             None
         });
@@ -191,7 +196,8 @@ impl ReadinessSwitch {
             .send_modify(|it| it.record_ready_request(client, since_boot_ms()));
     }
 
-    /// Records a poll that acknowledges nothing.
+    /// Records a poll from an unidentified balancer. While such a poll is recent, no readiness counts
+    /// as acknowledged.
     fn record_anonymous_poll(&self) {
         self.balancers
             .send_modify(|balancers| balancers.record_anonymous(since_boot_ms()));
@@ -228,13 +234,14 @@ pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
 
 /// Responds to one agent check, and records what the balancer has acknowledged.
 ///
-/// The response sets the server's weight, because `ready` and `drain` would override a state that
-/// an operator set manually in HAProxy. HAProxy closes the connection after it has applied it.
+/// The response sets the node's weight in HAProxy to 100% or 0%. The responses `ready` and `drain`
+/// would override a state that an operator has set there manually. HAProxy closes the connection after
+/// it has applied the response, so the close is the acknowledgement.
 async fn answer_poll(mut stream: TcpStream, client: IpAddr, switch: &ReadinessSwitch) {
     let since_ms = since_boot_ms();
     let ready = switch.current().state == State::Ready;
     let response = if ready { "up 100%\n" } else { "up 0%\n" };
-    // HAProxy resets a check that has timed out. It will poll again soon.
+    // The write fails if HAProxy has reset a check that timed out. HAProxy will poll again soon.
     if stream.write_all(response.as_bytes()).await.is_err() {
         return;
     }

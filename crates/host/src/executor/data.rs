@@ -1,6 +1,7 @@
 //! The executor's actions on the database's data. Most of them call the `Protector`, which runs the
-//! data checks: it counts the records around a restart, and copies or restores files while the
-//! database is stopped. Without a protector, the checks are disabled.
+//! data checks: it counts the records before a restart, compares the counts afterwards, and copies or
+//! restores files while the database is stopped. Without a protector, the checks are disabled.
+//! `DataEffect` lists their steps.
 //!
 //! Two kinds of saved data can be restored. A *whole copy* is the copy of the data directory that
 //! `--back-up-data` makes for a rollback. A *database backup* is written by the database itself,
@@ -23,8 +24,8 @@ use super::failures::process_failure;
 use crate::protection::{peers, reboot};
 
 impl Executor {
-    /// Fails with the reason for which this host would refuse an operator's drain, if that drain
-    /// accepted no loss of data.
+    /// Checks whether an operator could drain this node without `--accept-loss`. Fails with the reason
+    /// for which the host would refuse that drain.
     pub async fn preview_drain(&self) -> Result<(), Objection> {
         let Some(protector) = &self.protector else {
             return Ok(());
@@ -34,13 +35,15 @@ impl Executor {
             .map(drop)
     }
 
-    /// Returns the digest of the SQL files of the database that runs with `launch`, for a peer.
+    /// Returns the digest of the database's SQL files, with which a peer proves that this database has
+    /// sent it no write. `launch` has the database's arguments, which locate the files.
     pub async fn sql_digest(&self, launch: &Launch) -> Option<Digest> {
         peers::own_sql_digest(&self.protector.as_ref()?.site, launch).await
     }
 
-    /// Fails if the restore of a database backup needs consent that the plan lacks. The drain repeats
-    /// the check, and handles its other failures.
+    /// Fails if the restore of a database backup for the binary `target` would lose data that the plan
+    /// has not accepted. Other failures of the check are ignored here, because the drain repeats it and
+    /// handles them.
     pub(super) async fn check_restore_consent(&self, target: Digest) -> Result<(), Failure> {
         let Some(protector) = &self.protector else {
             return Ok(());
@@ -49,8 +52,6 @@ impl Executor {
             aegis.retry_login();
         }
         match Box::pin(reboot::check_restore(protector, target)).await {
-            // The restore would lose data, and the operator has not accepted that with
-            // `--accept-loss`.
             Err(refusal @ Objection::WouldLose { .. }) => Err(refusal.into()),
             Ok(_) | Err(_) => Ok(()),
         }
@@ -69,32 +70,38 @@ impl Executor {
         let work = self.latest.borrow().work().cloned();
         let run = || Box::pin(protector.run(effect, work.as_ref(), cancel));
         let steps = async {
+            // `Protect` shuts clients out. Services that depend on the database are stopped first,
+            // while they can still finish their writes.
             if let DataEffect::Protect(task) = effect {
                 self.stop_dependents(task.stop_timeout).await;
             }
             let was_hook_running = self.hook_runner.is_after_start_running();
             match (effect, run().await) {
-                // The database withheld some data while the `after_start` hook, which may unseal its
-                // vault, was still running. Compare the counts again after the hook.
+                // The comparison failed only because the database refused to serve some data. The
+                // operator's `after_start` hook was still running, and may unseal the vault, the
+                // database's store of secrets. Wait for the hook, and compare again.
                 (DataEffect::Compare, Err(_))
                     if was_hook_running && protector.fence.lacks_only_access().await =>
                 {
                     self.await_hook().await?;
                     run().await
                 }
-                // The replay has let clients in, so the commands that follow a start can now finish.
+                // The replay has delivered the peers' stored writes and let clients in. The commands
+                // that follow a start, such as `ExecStartPost=`, can now reach the database, so wait
+                // for their result.
                 (DataEffect::Replay, Ok(outcome)) => self.collect_start().await.map(|()| outcome),
                 (_, result) => result,
             }
         };
-        // The state machine cancels only a rehearsal or a comparison.
+        // The state machine cancels only `Rehearse` and `Compare`, so the other steps always run to
+        // their end.
         let outcome = cancel.run_until_cancelled(steps).await;
         outcome
             .ok_or_else(Failure::cancelled)?
             .map(EffectOutput::Data)
     }
 
-    /// Makes the steps before a stop test the daemon's login to Aegis afresh.
+    /// Makes `Rehearse` and `Protect`, the steps before a stop, test the daemon's login to Aegis again.
     fn reset_login(&self, effect: &DataEffect) {
         let Ok(aegis) = self.adapter.as_aegis() else {
             return;
@@ -112,7 +119,7 @@ impl Executor {
         }
     }
 
-    /// Checks that the data directory can be copied. Runs when the release is downloaded, while
+    /// Checks that a whole copy can be made and restored. Runs when the release is downloaded, while
     /// every node still serves.
     pub(super) async fn check_can_copy_data(&self) -> Result<(), Failure> {
         self.adapter.check_restorable("--back-up-data")?;
@@ -129,12 +136,12 @@ impl Executor {
         protector.check_whole_copy().await
     }
 
-    /// Prepares for a stop. Returns whether the database must then stay down, because a whole copy
-    /// will be restored.
+    /// Prepares for a stop: waits until the node's last writes have reached its peers, and takes the
+    /// start lock if needed. Returns whether the database must stay down after the stop, because a
+    /// whole copy will be restored.
     ///
-    /// If files must be copied or restored before the installed binary starts, this takes the start
-    /// lock. The swap of the binary has normally done so, but a plain restart or a retry has no
-    /// swap.
+    /// The lock is needed if files must be copied or restored before the installed binary starts. The
+    /// swap of the binary has normally taken it, but a plain restart or a retry has no swap.
     pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
         if let Some(protector) = &self.protector {
             step_span("outgoing_writes", protector.fence.before_stop()).await;
@@ -152,8 +159,8 @@ impl Executor {
     /// Whether this binary must be installed with the start lock, because files will be copied or
     /// restored before it starts.
     ///
-    /// A swap without the leader's permit abandons an update before the restart. The node keeps its
-    /// current data then, so a whole copy does not count.
+    /// `has_permit` is false for a swap that puts the running binary back, to abandon an update before
+    /// the restart. The node then keeps its current data, so no whole copy will be restored.
     pub(super) async fn awaits_data(&self, binary: Digest, has_permit: bool) -> bool {
         let Some(protector) = &self.protector else {
             return false;
@@ -177,7 +184,8 @@ impl Executor {
         locked.map_err(start_lock_failure)
     }
 
-    /// Restores that permission. The change of mode keeps the binary's cached digest valid.
+    /// Restores the installed binary's execute permission. The binary's cached digest is kept across
+    /// the change of mode, so that the file is not hashed again.
     pub(super) async fn unlock_start(&self) -> Result<(), Failure> {
         let (install, digests) = (self.paths.install.clone(), self.digests.clone());
         let unlock =
@@ -212,7 +220,8 @@ impl Executor {
     /// Fails if the process manager cannot keep the database stopped during a copy or a restore.
     async fn check_can_stay_down(&self) -> Result<(), Failure> {
         let needs = self.service_needs().await?;
-        // The plan will give the unit the longer stop timeout that this needs.
+        // The plan will extend the systemd unit's stop timeout, so the unit's current timeout is no
+        // obstacle.
         if needs.stop_guard.is_some_and(|it| it.extends_stop_timeout()) {
             return Ok(());
         }

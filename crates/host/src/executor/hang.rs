@@ -1,8 +1,11 @@
-//! Kills an Aegis server that had stopped responding before its stop, and ignores that stop.
-//! `hang` in the `node` crate decides whether and when.
+//! Kills a *hung* Aegis server: one that had stopped responding before the host asked it to stop, and
+//! that does not exit. Waiting for the whole stop timeout would prolong the outage. `hang` in the
+//! `node` crate decides whether and when to kill.
 //!
-//! The kill runs beside the ordinary stop, which sees it as any other exit and completes its steps with
-//! the process manager. The data checks then find that the save is missing, and look for torn files.
+//! A `HangWatch` runs concurrently with the ordinary stop, which treats the kill like any other exit.
+//! Aegis saves its data as it stops, so a kill can lose writes or truncate a file. The watch therefore
+//! postpones the kill while files are changing, and the data checks look for truncated files
+//! afterwards.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -25,20 +28,21 @@ use super::process::to_identity;
 
 const RECORD_FILE: &str = "hung-stop.json";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How the names of the entries begin that the server never writes, such as the copies of its data.
+/// Name prefixes of the directory entries that the server never writes, such as the copies of its data.
 const FOREIGN_PREFIXES: [&str; 2] = [".aegis-updates", "lost+found"];
 
 /// The stop of a hung process. It is stored, so that a restarted daemon does not begin the wait again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 struct HungStop {
     process: ProcessIdentity,
+    /// Identifies the host's boot. `process` and `began_ms` mean nothing after a reboot.
     boot: Digest,
     /// When the stop began, on the boot-time clock.
     began_ms: u64,
 }
 
-/// Stores the latest `HungStop`. Its failures are only logged, because a full disk must not keep a
-/// node down, and a missing record only prolongs the wait.
+/// The file that stores the latest `HungStop`. A failure to write it is only logged, because a full
+/// disk must not keep a node down, and a missing record only prolongs the wait.
 struct Record(PathBuf);
 
 impl Record {
@@ -85,7 +89,8 @@ pub(super) struct Killed {
 }
 
 impl Executor {
-    /// Returns the watch for the stop that is about to be requested, if the database hangs.
+    /// Returns a watch if the database is hung, or else `None`. Call this just before requesting the
+    /// stop.
     pub(super) async fn watch_if_hung(&self, stop_timeout: Millis) -> Option<HangWatch> {
         let protector = self.protector.as_ref()?;
         let intent = self.latest.borrow().work().map(|it| it.intent.clone());
@@ -93,7 +98,9 @@ impl Executor {
         let deadlines = deadlines.unwrap_or_default();
         let now = BootClock::read().ok()?.now();
         let record = Record(self.ledger.sibling(RECORD_FILE));
-        // Every server closes its port as it stops, so only a silence before the first request counts.
+        // A healthy server also stops responding once it is asked to stop. Only the *silence* (a series
+        // of probes without a response) before the first stop request therefore shows a hang. If a stop
+        // is already in progress, the stored record tells whether the server was hung before it.
         let stop = if self.process.is_stopping().await {
             record.read(now.boot).await?
         } else {
@@ -109,7 +116,8 @@ impl Executor {
             record.write(stop).await;
             stop
         };
-        // Without the arguments, nothing shows where the server would save its data.
+        // The process's arguments locate its data directory. If they cannot be read, a save in progress
+        // could not be detected, so the process is not watched.
         let launch = run_blocking(move || Launch::from_pid(stop.process.pid)).await?;
         let location = protector.site.location_of(Some(&launch));
         let manager_timeout = self.process.own_stop_timeout().await;
@@ -134,7 +142,8 @@ impl Executor {
 }
 
 impl HangWatch {
-    /// Returns how long the kill can come after it is due, because a probe precedes it.
+    /// Returns the longest delay between the time at which the kill is due and the kill. The watch
+    /// probes the database before each decision, and that probe can run until its timeout.
     pub(super) const fn delay_max(&self) -> Duration {
         self.health_timeout.as_duration().saturating_mul(2)
     }
@@ -159,7 +168,8 @@ impl HangWatch {
     }
 
     async fn is_kill_due(&self, since_stop: Millis) -> bool {
-        // Writes only ever postpone the kill, so the directory need not be read before that.
+        // A write can only postpone the kill. The directory is therefore not read until the kill would
+        // be due without any write.
         if !self.terms.is_kill_due(since_stop, LastWrite::Never) {
             return false;
         }
@@ -178,7 +188,8 @@ impl HangWatch {
     }
 }
 
-/// Signals only this process. Its wrapper and its manager then react as they do to a crash.
+/// Sends `SIGKILL` to only this process. A wrapper script and the process manager then react as they do
+/// to a crash.
 fn kill(process: ProcessIdentity, since_stop: Millis) -> Option<Killed> {
     if let Err(error) = process.signal(Signal::KILL) {
         tracing::error!(pid = process.pid, %error, "failed to kill the hung database");
@@ -189,6 +200,7 @@ fn kill(process: ProcessIdentity, since_stop: Millis) -> Option<Killed> {
     Some(killed)
 }
 
+/// Whether the node is being rolled back because it is unhealthy. Any silence then counts as a hang.
 const fn is_rollback_for_health(goal: &Goal) -> bool {
     matches!(
         goal,
@@ -203,7 +215,7 @@ fn to_millis(duration: Duration) -> Millis {
     Millis(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Blocking.
+/// Returns how long ago the server last changed a file in `data_dir`. Blocking.
 fn last_write(data_dir: &Path) -> LastWrite {
     match newest_change_unix_ms(data_dir) {
         Ok(Some(changed_ms)) => LastWrite::Ago(Millis(unix_ms().saturating_sub(changed_ms))),

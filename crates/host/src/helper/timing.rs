@@ -1,9 +1,10 @@
 //! Measures two parts of a restart, so that a plan can predict how long the node will be down.
 //!
-//! A *trial* runs the binaries on a copy of the data while the node still serves, which times their
-//! start and stop. A real restart also copies the data directory at full speed, and exports and
-//! imports the vault's secrets, which Aegis would otherwise lose. This module estimates both from
-//! samples.
+//! A *trial* runs database binaries on a copy of the data while the node still serves, and times their
+//! start and stop. A real restart has two more parts, which this module estimates from samples:
+//!
+//! - It copies the data directory at full speed, whereas the trial's copy is throttled.
+//! - It exports the secrets in Aegis's *vault* and imports them again, because Aegis forgets them.
 
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -21,16 +22,16 @@ use tokio::time::Instant;
 const COPY_SAMPLE_BYTES: u64 = 32 << 20;
 /// A sample of secret writes ends once it has taken this long and has `IMPORT_SAMPLE_MIN` writes.
 const IMPORT_SAMPLE_TIME: Duration = Duration::from_secs(3);
-/// The estimate uses the median of each half of the sample. With fewer writes, a brief stall of the
-/// host could decide that median.
+/// `extrapolate_writes` uses the median time of each half of the sample. With fewer writes than this, a
+/// brief stall of the host could decide a median.
 const IMPORT_SAMPLE_MIN: usize = 16;
-/// Aegis refuses a request of over 10 MB.
+/// The largest dummy secret that a sample writes. Aegis refuses a request of over 10 MB.
 const PLACEHOLDER_BYTES_MAX: usize = 9_000_000;
 
 /// Asks a trial to time the restart of one of its binaries.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Timing {
-    /// The index of that binary among the trial's steps.
+    /// The index of that binary among the trial's steps, each of which runs one binary.
     pub step: usize,
     /// The size of the live vault, if the restart will export and import its secrets.
     pub vault: Option<VaultSize>,
@@ -87,11 +88,12 @@ pub(super) async fn time_secrets(aegis: &Aegis, vault: &VaultSize) -> Duration {
     reads + import
 }
 
-/// Writes placeholders for the first of `sizes`, and extrapolates the time to all of them. `group`
-/// keeps the names unique.
+/// Estimates the time to write secrets of these `sizes`. It writes placeholders for the first few, and
+/// extrapolates. `group` keeps the placeholders' names unique.
 ///
-/// A write that times out counts with its time. A refused write only ends the sample, because the
-/// restart itself judges a binary that refuses the import.
+/// A write that times out stays in the sample, with the time that it took. A write that the binary
+/// refuses ends the sample without an error, because this function only measures. The real restart
+/// detects a binary that refuses the import.
 async fn time_writes(aegis: &Aegis, group: usize, sizes: &[u64]) -> Duration {
     let endpoint = aegis.batch_endpoint();
     let mut writes = Vec::new();

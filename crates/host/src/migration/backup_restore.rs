@@ -1,10 +1,10 @@
-//! Converts how release 0.2.0 recorded the restore of a `--back-up-data` copy in `state.json`. That
-//! is a copy of the whole data directory, which a rollback puts back before the previous binary
-//! starts.
+//! Converts the record of a pending restore in a `state.json` that aegis-updates 0.2.0 wrote. The
+//! restore is that of a *backup*: the copy of the whole data directory that `--back-up-data` makes, and
+//! that a rollback puts back before the previous binary starts.
 //!
-//! That release stored the restore in a field of its own, `whole_restore`. It is now part of the
-//! restart in `Records`. Without this conversion, a daemon that is upgraded during a rollback could
-//! start the database on half-restored files.
+//! Version 0.2.0 stored the restore in a separate field, `whole_restore`. `Records`, the current state
+//! of the data checks, stores it in its record of the restart in progress. Without this conversion, a
+//! daemon that is upgraded during a rollback could start the database on half-restored files.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
@@ -14,7 +14,7 @@ use aegis_updates_node::data::records::Records;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// The copy that a rollback has to restore before `binary` starts.
+/// The old `whole_restore` field: the backup that a rollback must restore before `binary` starts.
 #[derive(Deserialize)]
 pub(super) struct WholeRestore {
     binary: Digest,
@@ -28,26 +28,31 @@ impl WholeRestore {
     pub(super) fn add_to(self, records: &mut Records) -> Result<(), WrongState> {
         let task = records.restart().map(|restart| restart.task().clone());
         let task = task.filter(|task| task.target == self.binary);
-        // No restart is heading for this binary, and no file has changed, so there is nothing to
-        // record. A later rollback finds the copy itself.
+        // No restart in progress will start this binary, and no file has changed, so there is nothing
+        // to record. A later rollback finds the backup without this record.
         if task.is_none() && !self.has_begun {
             return Ok(());
         }
+        // The files are half restored even if no restart is recorded, so use the task of an automatic
+        // rollback.
         let task = task.unwrap_or_else(|| DataTask::recovery(self.binary));
         records.plan_whole_restore(&task, &self.copy, None);
         if self.has_begun {
+            // This marks the planned restore as begun and unfinished, so it runs again before a start.
             records.record_start(None, None)?;
         }
         Ok(())
     }
 }
 
-/// Clears the list of restores in a restart that was to restore a backup, if earlier attempts left
-/// that list. Returns whether it did. The current code would read such a list as proof that the
-/// backup is in place, and delete the backup.
+/// Clears a stale `restores` list in the JSON of `state.json`, and returns whether it did.
 ///
-/// Such a restart still has `origin.copy`, the copy from before the update, which later releases
-/// clear when they restore a backup.
+/// `restores` lists the restores that a restart has completed. When version 0.2.0 planned to restore a
+/// backup, it kept the entries of the restart's earlier attempts. The current code would take them as
+/// proof that the backup has been restored, and would delete the backup.
+///
+/// Such a restart is recognized by `origin.copy`, the copy from before the update, which later versions
+/// clear when they restore a backup. A restart with an `unfinished` restore is left as it is.
 pub(super) fn remove_stale_restores(file: &mut Value) -> bool {
     let Some(restart) = file.pointer_mut("/records/restart") else {
         return false;

@@ -1,8 +1,9 @@
-//! Converts `state.json` of release 0.1.0 to the current `Records`, when the daemon starts.
+//! Converts a `state.json` that aegis-updates 0.1.0 wrote to the current `Records`, when the daemon
+//! starts.
 //!
-//! The file holds the state of the data checks, which compare the database's record counts before
-//! and after a restart. That release stored *baselines*: a binary, its settings and its counts. The
-//! conversion replays them through the methods of `Records`, so that a restart in progress is still
+//! The file holds the state of the data checks, which compare the database's record counts before and
+//! after a restart. Version 0.1.0 stored *baselines*: a database binary, its settings and its counts.
+//! The conversion passes them to the methods of `Records`, so that a restart in progress is still
 //! verified.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,8 +37,10 @@ pub(super) struct Baselines {
 struct Baseline {
     binary: Digest,
     launch: Launch,
-    /// The count of each model (a kind of data, such as `sql`), or another value if it had none.
+    /// The record counts of each model (a kind of data, such as `sql`). A model that could not be
+    /// counted has a value that does not parse as a `Count`.
     inventory: BTreeMap<String, Value>,
+    /// The database replicated writes with its peers.
     replicates: bool,
 }
 
@@ -55,9 +58,11 @@ struct Restart {
 }
 
 impl Baselines {
+    /// Records the baselines and the restart in progress in `state`, and logs the unreported findings.
     pub(super) fn add_to(self, state: &mut State) -> Result<(), WrongState> {
         let restart = self.restart.as_ref().map(|restart| &restart.baseline);
-        // Each baseline overrides the previous one, so that of a restart in progress comes last.
+        // Each baseline overrides the previous one, so they are applied from the oldest to the newest.
+        // The baseline of a restart in progress is the newest.
         for baseline in self.copies.iter().chain(&self.last_known).chain(restart) {
             state.record_launch(baseline.binary, baseline.launch.clone());
             state.replicates = baseline.replicates;
@@ -80,9 +85,11 @@ impl Baselines {
 impl Restart {
     /// Records this restart in `records`. `last_binary` is the binary of `Baselines::last_known`.
     fn add_to(self, records: &mut Records, last_binary: Option<Digest>) -> Result<(), WrongState> {
-        // That release did not shut out clients during a restart, so neither the count nor a copy
-        // is known to be current. The origin therefore gets no fence and no copy. A model that a
-        // rollback restores returns to older data, so its count is dropped.
+        // The *origin* is the last verified state of the data, with which the restarted database is
+        // compared. Version 0.1.0 did not shut clients out during a restart, so they may have written
+        // since the count and since any copy. The origin therefore has no copy, and its count has no
+        // *fence* (the proof that clients were shut out). A model that a rollback restores returns to
+        // older data, so its count is dropped.
         let restored = self.restore.unwrap_or_default();
         let reading = self.baseline.reading();
         let origin = Origin {
@@ -93,6 +100,8 @@ impl Restart {
         };
         let accepted = self.task.policy.accept_loss.clone();
         records.begin_attempt(&self.task, origin, true, accepted);
+        // The binary that was started is the task's target if the files were prepared for it. Otherwise
+        // it is the last known binary.
         let started = self.files_done.then_some(self.task.target).or(last_binary);
         match started.filter(|_| self.is_started) {
             Some(binary) => records.record_unverified(binary, Vec::new()),

@@ -6,8 +6,8 @@
 //! | Copies | The data directory as it was at a restart. The directory that holds them is the *store* |
 //! | Undelivered statements | Writes from peers that were stored during an outage, and could not be replayed |
 //!
-//! Their age is the sum of the intervals between the checks, so a jump of the clock cannot expire
-//! them.
+//! Their age is the sum of the intervals between the checks, so a jump of the clock cannot expire them.
+//! Once per daemon start, this module also has the store moved out of the data directory.
 
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -27,15 +27,16 @@ use super::statement_expiry::{self, StatementAge};
 /// The least time between two checks for expired copies. Each ages the copies by exactly this much.
 const EXPIRY_INTERVAL_MS: u64 = 600_000;
 
-/// What the daemon keeps in memory between two passes.
+/// What the daemon keeps in memory between two calls of `run_pass`.
 #[derive(Default)]
 pub(super) struct CopyUpkeep {
     /// `move_store` has run since the daemon started.
     is_store_checked: AtomicBool,
     /// When the last check for expired files ended, or else when the first pass ran.
     aged_at: Mutex<Option<Instant>>,
-    /// The data directory, while it is known to have no copies. The daemon's sandbox may hide the
-    /// store, so without this every empty listing would need a root helper to confirm it.
+    /// The path of the data directory, while its store is known to be empty. The daemon's sandbox can
+    /// hide the store, so the daemon must otherwise start the root helper to confirm each empty
+    /// listing.
     without_copies: Mutex<Option<PathBuf>>,
 }
 
@@ -51,7 +52,8 @@ impl CopyUpkeep {
 
     /// Does the work that is due. Called every second.
     ///
-    /// If a step of the data checks is running, the work is left to a later pass.
+    /// The work needs a `Session`, which holds the lock of the data checks. If another step has that
+    /// lock, the work is left to a later pass.
     pub(crate) async fn run_pass(&self, protector: &Protector) {
         if !self.is_store_checked.load(Ordering::Relaxed)
             && let Ok(Some(session)) = Session::try_begin(protector).await
@@ -77,8 +79,8 @@ impl CopyUpkeep {
 
 /// Ages the statements and the copies by one interval, and deletes those that have expired.
 ///
-/// Nothing is deleted while a plan may be active or the node is failing, because a rollback or a
-/// repair may then need it.
+/// Nothing is deleted while a plan may be active or the node is failing (it is unhealthy or awaits its
+/// rollback), because a rollback or a repair may then need the files.
 async fn expire_all(mut session: Session<'_>) -> Result<(), DataError> {
     let cluster_state = session.site.link.applied();
     let may_have_plan = cluster_state.is_none_or(|it| it.is_plan_active);
@@ -93,8 +95,8 @@ async fn expire_all(mut session: Session<'_>) -> Result<(), DataError> {
 async fn expire_statements(session: &mut Session<'_>, are_needed: bool) -> Result<(), DataError> {
     let control = session.site.control();
     let paths = run_blocking(move || control.undelivered()).await?;
-    // They are the only copy of the lost writes, so they age only after an operator has acknowledged
-    // the loss.
+    // The statements are the only copy of the lost writes, so they do not age while that loss still
+    // awaits an operator's acknowledgement.
     let age = match session.protector.has_lost_writes() {
         true => None,
         false => StatementAge::next(session.state.statement_age, &paths, EXPIRY_INTERVAL_MS),
@@ -106,8 +108,9 @@ async fn expire_statements(session: &mut Session<'_>, are_needed: bool) -> Resul
     session.state.persist().await
 }
 
-/// Has the root helper move the store out of the data directory, if it is there and another place
-/// can hold it. Inside, the operator's backups and `chown -R` would include the copies.
+/// If the store is inside the data directory, has the root helper move it out, provided that another
+/// place can hold it. Otherwise the operator's backups and `chown -R` of the data directory would
+/// include the copies.
 async fn move_store(session: &Session<'_>) {
     let Some(location) = session.state.location() else {
         return;

@@ -6,10 +6,13 @@
 //! before a stop. A session holds the state file's lock, so steps never overlap.
 //!
 //! - The *helper* is a separate privileged process that works on the database's files.
-//! - A *trial* runs database binaries on a scratch copy of the data.
+//! - A *model* is a kind of data, such as `sql`. The `vault` model holds the secrets.
+//! - A *copy* is a saved state of the data directory.
+//! - A *trial* runs database binaries on a scratch copy of the data. A *rehearsal* is the step that
+//!   runs trials before an update, while the node still serves.
 //! - A *fence* is a period in which the host shuts out all clients.
-//! - A database *has its own log* if it replicates through one, and reports when it has caught up.
-//!   Its files are never restored.
+//! - A database *has its own log* if it replicates through a log, as etcd does, and reports when it has
+//!   caught up. Its files are never restored.
 //!
 //! | Operation | Changes | Safeguard |
 //! |---|---|---|
@@ -64,17 +67,17 @@ pub(super) struct Session<'a> {
     /// This host's configuration, and its handles to the database and the helper.
     pub(super) site: &'a Site,
     pub(super) state: StateGuard<'a>,
-    /// The node still serves, so helper jobs run at background priority.
+    /// This step is a rehearsal. The node still serves, so helper jobs run at background priority.
     pub(super) is_rehearsal: bool,
     /// Trials run at background priority, although this is no rehearsal.
     pub(super) is_background: bool,
     /// This step verifies the data after a start.
     pub(super) is_comparison: bool,
-    /// A count gives up early if the database hangs. Otherwise it would hold the lock that the
-    /// rollback of that database needs.
+    /// If set, a count gives up early when the database hangs. The session would otherwise keep the
+    /// state file's lock, which the rollback of that database needs.
     pub(super) is_impatient: bool,
-    /// A comparison that starts early may list the files, but counts no record before this time.
-    /// See `Work::comparison_lead`.
+    /// The verification of the data can begin before the last health probe. It may then list the files,
+    /// but counts no record before this time. See `Work::comparison_lead`.
     pub(super) count_not_before: Option<Instant>,
     /// The results and durations of this step's counts and trials.
     pub(super) observations: Observations,
@@ -95,6 +98,7 @@ impl<'a> Session<'a> {
         }
     }
 
+    /// Begins a session, after moving any secrets that were exported at a shutdown into `state`.
     async fn adopting(
         protector: &'a Protector,
         mut state: StateGuard<'a>,
@@ -103,7 +107,7 @@ impl<'a> Session<'a> {
         Ok(Self::new(protector, state))
     }
 
-    /// Returns a session for a query, which must change nothing.
+    /// Returns a session without taking over exported secrets, for a caller that must change nothing.
     pub(crate) fn new(protector: &'a Protector, state: StateGuard<'a>) -> Self {
         Self {
             protector,
@@ -169,7 +173,7 @@ impl DataHost for Session<'_> {
     }
 
     async fn is_countable(&mut self) -> Option<bool> {
-        // The database has just left a count without a response, so do not wait for it again.
+        // The database has just failed to respond to a count, so do not wait for another timeout.
         if self.protector.silence.ignores_counts() {
             return None;
         }
@@ -191,7 +195,9 @@ impl DataHost for Session<'_> {
         if let Ok(memory) = memory_in(&location.path, run) {
             return Ok(memory);
         }
-        // The daemon's sandbox hides the directory, so the helper must inspect it.
+        // The daemon's sandbox hides the directory, so the helper must inspect the vault's file. The
+        // time at which the vault was emptied counts only if this daemon was running then
+        // (`is_witnessed`), because any process may have written an older file.
         let survey = self.survey().await?.unwrap_or_default();
         Ok(MemoryState {
             run,
@@ -214,6 +220,8 @@ impl DataHost for Session<'_> {
 
     fn has_crashed(&self) -> Option<bool> {
         let exit = *self.protector.last_exit.locked();
+        // The recorded exit is relevant only if the process that followed it is the one that runs now.
+        // Otherwise the ledger is behind, and the result is unknown.
         let is_current = exit.successor.map(|it| it.pid) == self.state.running().map(|it| it.pid);
         is_current.then(|| exit.may_be_crash(self.state.was_daemon_stopped))
     }
@@ -243,18 +251,20 @@ impl DataHost for Session<'_> {
     }
 
     async fn moves_clients(&mut self) -> bool {
-        // Only a client of the HAProxy agent check proves that there is a load balancer. A monitor
-        // also polls `/ready`, and a hook may do anything. The clients of a failing node have
-        // already moved. A move matters only if the clients' writes would stay behind on the other
-        // node.
+        // A drain moves clients to another node, and that matters, only if all of these hold:
+        // - A load balancer polls the HAProxy agent check. Requests for `/ready` may come from a
+        //   monitor, and a drain hook may do anything, so neither proves that there is a balancer.
+        // - The node is not failing. The clients of a failing node have already moved.
+        // - What the clients write on the other node would not be replicated back.
         !self.site.readiness.agent_check_clients().is_empty()
             && !self.protector.is_failing()
             && self.site.strands_writes().await
     }
 
     async fn check_write_store(&mut self) -> Result<(), DataError> {
-        // The listener stores the writes that peers replicate while the database is down. Test it
-        // only if peers replicate to this node.
+        // The listener is the helper process that stores the writes that peers replicate while the
+        // database is down. `watch_for_outages` returns its settings if peers replicate to this node,
+        // and only then is it tested.
         let standby = &self.protector.standby;
         match standby.watch_for_outages(&mut self.state).await? {
             Some(_) => self.site.helper.run(Job::ProbeListener).await,
@@ -335,7 +345,8 @@ impl DataHost for Session<'_> {
             .await?;
         upkeep.record_empty(copies.is_empty().then_some(path));
         if self.site.adapter.has_own_log() {
-            // No rollback may plan to restore these. An operator can still list and delete them.
+            // This database's files are never restored, so hide its whole-directory copies from the
+            // data procedure. An operator can still list and delete them.
             copies.retain(|copy| copy.kind != CopyKind::WholeDirectory);
         }
         Ok(copies)
@@ -356,11 +367,12 @@ impl DataHost for Session<'_> {
     }
 
     async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, DataError> {
+        // *Other files* are the files in the data directory that belong to no known model.
         let Some(scope) = Scope::of(&self.site.adapter) else {
             return Ok(OtherFiles::new());
         };
         let (path, source) = (self.known_location()?.path, files.clone());
-        // Most directories have no such file, and seeing that needs no root helper.
+        // Most data directories have no other files, and the daemon can see that without the helper.
         let has_none = run_blocking(move || match source {
             Files::Live => scope.is_absent_from(&path),
             Files::Copy(copy) => CopyStore::open(&path).is_ok_and(|store| {

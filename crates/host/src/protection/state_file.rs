@@ -52,7 +52,7 @@ impl StateFile {
         self.load(self.lock.lock().await).await
     }
 
-    /// Returns `None` while a step is running.
+    /// Like `lock`, but returns `None` if a step of the data checks has the lock.
     pub(crate) async fn try_lock(&self) -> Result<Option<StateGuard<'_>>, DataError> {
         match self.lock.try_lock() {
             Ok(lock) => self.load(lock).await.map(Some),
@@ -60,7 +60,11 @@ impl StateFile {
         }
     }
 
-    /// Sets `State::was_daemon_stopped`, unless a step is running or no run is followed.
+    /// Records whether the daemon was stopped in an orderly way. After a reboot, that tells a shutdown
+    /// from a power cut, which counts as a crash of the database.
+    ///
+    /// Does nothing if another step has the lock, or if the data checks are not watching a database
+    /// process for crashes.
     pub(crate) async fn record_daemon_stop(&self, is_stopped: bool) -> Result<(), DataError> {
         match self.try_lock().await? {
             Some(mut state) if state.records.crash_watch().is_some() => {
@@ -103,7 +107,7 @@ impl StateGuard<'_> {
         self.running
     }
 
-    /// Returns where the data is, if that is known.
+    /// Returns the database's data directory, if the configuration or its last arguments name one.
     pub(crate) fn location(&self) -> Option<Location> {
         self.file.site.location_of(self.last_launch())
     }
@@ -117,7 +121,8 @@ impl StateGuard<'_> {
         Ok(())
     }
 
-    /// Finds the database's process, and stores the settings with which it was started.
+    /// Returns the binary that the database runs, or the installed binary if it is stopped. For a
+    /// running process, this also stores its settings (arguments and environment) and its confinement.
     pub(crate) async fn observe_process(&mut self) -> Result<Process, DataError> {
         let site = &self.file.site;
         let running = RunningProcess::find(&*site.process, &site.digests).await;
@@ -129,9 +134,9 @@ impl StateGuard<'_> {
             let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
             return Ok(Process::Stopped { installed });
         };
-        // Trials, which run a binary on a copy of the data, reuse these settings. After a planned
-        // start, the process is unverified and its settings may be what is wrong with it, so they
-        // never replace known ones.
+        // Trials, which run a binary on a copy of the data, reuse the stored settings. If a plan has
+        // started this process and not yet verified it (`has_started`), its settings may be faulty.
+        // They are then stored only if no settings are known for this binary.
         if !self.records.has_started() || self.launch_of(digest).is_none() {
             let launch = Launch::from_pid(identity.pid);
             let why = "cannot read the arguments of the database's process";

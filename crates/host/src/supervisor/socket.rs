@@ -1,5 +1,7 @@
-//! The server and client for the supervisor's control socket, which carries one JSON message per
-//! line. The server passes each request to the event loop.
+//! The server and client for the supervisor's control socket, which carries one JSON message per line.
+//! The *supervisor* is the built-in process manager, a separate process that starts and stops the
+//! database. The daemon is the client, and the server passes each request to the supervisor's event
+//! loop.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -16,9 +18,10 @@ use super::protocol::{Reply, Request};
 
 /// The size limit of a message, far above any real request or reply.
 const LINE_MAX: u64 = 64 * 1024;
-/// How often to check that the socket file still exists. A daemon that finds no socket spawns a
-/// second supervisor, which exits because of the lock. The socket must be back before the daemon
-/// stops waiting for it.
+/// How often the supervisor checks that its socket file still exists, and recreates it if not. A daemon
+/// that finds no socket spawns a second supervisor, and waits for a socket to appear. The second
+/// supervisor exits because the first holds the supervisor's lock file, so the first must recreate the
+/// socket before that wait times out.
 const SOCKET_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request and the channel for its reply.
@@ -81,7 +84,8 @@ async fn accept(
                 Ok((stream, _)) => {
                     let commands = commands.clone();
                     tokio::spawn(async move {
-                        // The daemon can be killed at any time, and will then repeat its request.
+                        // An error is ignored. The daemon can be killed in the middle of a request, and
+                        // repeats the request after its restart.
                         let _ = serve_connection(stream, &commands).await;
                     });
                 }

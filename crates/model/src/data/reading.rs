@@ -31,21 +31,23 @@ pub type Items = BTreeMap<String, u64>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reading {
-    /// A model that the binary does not have is absent.
+    /// The counts by model. A model for which the binary has no API route has no entry.
     pub models: BTreeMap<String, Count>,
-    /// One entry for each stored model that the host looked for. A model that is here but not in
-    /// `models` is one that the binary lacks. If this is empty, it is unknown what the host looked
-    /// for.
+    /// One entry for each *stored* model (one that has files) that the host tried to count. If a model
+    /// is here but not in `models`, the binary has no route for it. An empty map means that the reading
+    /// does not record which models the host tried.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub states: BTreeMap<String, ModelState>,
-    /// The models that count as empty until an operator unseals them.
+    /// The models that the database keeps locked, such as a sealed vault of secrets. They count as
+    /// empty until an operator unseals them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub sealed: BTreeSet<String>,
     /// By model, the files from which the binary read no record. A model has an entry only if its
     /// files were compared with its counts.
     pub unread_files: BTreeMap<String, BTreeSet<String>>,
-    /// By model, hashes of the records, with which values are compared. They exist for the models
-    /// that the caller asked to hash, and for small tables that their counts do not tell apart.
+    /// By model and item, a hash of the records. Comparing hashes finds changed values, which counts
+    /// miss. A model has hashes if the caller asked for them. Small tables also have them if their
+    /// counts alone do not tell them apart.
     pub contents: BTreeMap<String, Content>,
     /// The encodings of each model's files, such as plain or compressed. Empty if unknown.
     pub encodings: BTreeMap<String, BTreeSet<u8>>,
@@ -53,12 +55,14 @@ pub struct Reading {
     pub unsaved: BTreeSet<String>,
     /// The `(model, item)` pairs whose counts changed between repeated counts.
     pub changing: BTreeSet<(String, String)>,
-    /// The `(model, item)` pairs of approximate models in which at most half of the records expire
-    /// within the next hours. Expiry cannot explain a loss in these.
+    /// The `(model, item)` pairs that have a `Count::Approximate`, and in which at most half of the
+    /// records expire within the next hours. If such an item loses more than half, expiry is not the
+    /// cause.
     pub lasting: BTreeSet<(String, String)>,
     /// By model and item, the timestamp of the record that expires first, if that is known.
     pub oldest: BTreeMap<String, BTreeMap<String, u64>>,
-    /// A request was still running when clients were shut out, and may take effect after this count.
+    /// A client's request was still running when the host shut clients out for the restart. It may
+    /// change records after this count.
     pub has_running_request: bool,
     /// How the binary ran, if this reading comes from a trial.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -70,7 +74,8 @@ pub struct Reading {
 pub struct TrialRun {
     /// The version that the binary itself reported, if that is known.
     pub version: Option<String>,
-    /// The time from the request to stop the previous binary, if any, until this one was healthy.
+    /// How long this binary took to become healthy. If another binary ran before it in the trial, the
+    /// time includes that binary's stop.
     pub restart_ms: u64,
     /// The binary refused the login that the host uses on the live node.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -80,6 +85,7 @@ pub struct TrialRun {
 /// The record counts of one model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Count {
+    /// Records that stay until a client deletes them.
     Exact(Items),
     /// Records that expire or reach the disk late. Only a drop by more than half is a loss.
     Approximate(Items),
@@ -200,8 +206,8 @@ impl Reading {
     }
 }
 
-/// Builds a reading for a test from `model/item=count …`. Without `/item`, the item is named after
-/// the model. Counts of `timeseries` are approximate.
+/// Builds a reading for a test from `model/item=count …`. Without `/item`, the item is named after the
+/// model. Counts of `timeseries` are approximate.
 #[cfg(any(test, feature = "testing"))]
 pub fn reading(text: &str) -> Reading {
     let mut models: BTreeMap<String, Items> = BTreeMap::new();

@@ -1,5 +1,5 @@
-//! The result of data checks that allow a restart: the binary may start, after certain files are
-//! restored.
+//! Defines `Start`, the result of the data checks if they allow a restart. It lists the files to
+//! restore before the binary starts, and what the checks have learned about that binary.
 //!
 //! The *target* is the binary to start. A *copy* is a saved state of the data directory, and a
 //! *model* is a kind of data, such as `sql`. A rollback restores a model from a copy if the target
@@ -19,12 +19,14 @@ use super::reasons::Finding;
 pub struct Start {
     /// The restores to run, in order.
     pub restores: Vec<Restore>,
-    /// The only restore is that of a `--back-up-data` copy. It deliberately discards all later
-    /// writes, so the data is not compared after the start.
+    /// `restores` has one entry, which puts back the whole-directory copy that `--back-up-data` made.
+    /// That deliberately discards all later writes, so the record counts are not compared after the
+    /// start.
     #[serde(rename = "restores_whole_directory")]
     pub restores_backup: bool,
-    /// The models that a restart is assumed to lose, but that the target kept in its trial. `None`
-    /// without a trial.
+    /// Some models, such as the secrets, are assumed to exist only in memory and to be lost at a
+    /// restart. These are the ones whose records the target still had in its trial. `None` if there was
+    /// no trial.
     pub survivors: Option<BTreeSet<String>>,
     /// The record counts of a rollback's target in its trial, without the models that it could not
     /// read.
@@ -45,14 +47,17 @@ pub struct Restore {
     /// The models to restore, or `None` for every file. A name that starts with `PATH_PREFIX` is
     /// not a model, but a top-level path in the data directory.
     pub models: Option<BTreeSet<String>>,
-    /// What the target reads from the copy, if a trial has shown that.
+    /// The record counts that the target read from the copy in a trial, if one ran. The restarted
+    /// database is compared with them.
     pub expected: Option<Reading>,
 }
 
 impl Start {
-    /// Returns the copy from which single models get their earlier data back, if there is one.
+    /// Returns the copy from which this start restores the earlier data of selected models, if there is
+    /// one.
     ///
-    /// A converted copy does not count, because it holds the current data in an older format.
+    /// A *converted* copy does not count. It holds a model's current data, rewritten in a format that
+    /// an older binary can read.
     pub fn restored_copy(&self) -> Option<&CopyId> {
         let restore = self
             .restores
@@ -61,8 +66,9 @@ impl Start {
         Some(&restore.copy)
     }
 
-    /// Whether every file returns to the *origin*: the copy that was made before the update's first
-    /// attempt, of the last verified data.
+    /// Whether every file returns to the *origin*: the last verified data, which was copied before the
+    /// update's first attempt. The restore of a `--back-up-data` copy also replaces every file, but
+    /// does not count.
     pub fn returns_to_origin(&self) -> bool {
         !self.restores_backup && self.restores.iter().any(|it| it.models.is_none())
     }

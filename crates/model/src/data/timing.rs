@@ -31,9 +31,9 @@ pub struct RestartTimes {
 }
 
 impl RestartTimes {
-    /// Returns how long clients wait for the restart. `before_stop` is the work between shutting
-    /// them out and the stop. `probing` is the time of the health probes, which run in parallel
-    /// with the import and the count.
+    /// Returns how long clients wait for the restart. `before_stop` is the time from shutting the
+    /// clients out until the stop begins. `probing` is the time of the health probes after the start,
+    /// which run in parallel with the import and the count.
     pub fn client_wait(&self, before_stop: Duration, probing: Duration) -> Duration {
         let verification = probing.max(self.secrets + self.count);
         before_stop + self.stop + self.copy + self.start + verification
@@ -47,7 +47,9 @@ impl RestartTimes {
         if !converts {
             return slower_start;
         }
-        // A conversion exports every record, and then has the old binary read them back from a copy.
+        // A conversion exports every record, which takes about as long as hashing them. To check the
+        // export, the host then copies the data, starts the old binary on it, and counts and hashes the
+        // records.
         let export = self.digests;
         let read_back = self.copy + self.start + self.count + self.digests;
         slower_start + export + read_back

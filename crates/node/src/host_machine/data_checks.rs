@@ -8,12 +8,12 @@
 //!              count, decide)                                         +-> less data: stay drained
 //! ```
 //!
-//! Writes that peers replicate to the node during its restart are stored (held) and replayed
-//! afterwards. From `Protect` on, the node is unverified, and no path returns it to rotation before
-//! a `Compare` has passed.
+//! The host stores the writes that peers replicate to the node during its restart, and replays them
+//! afterwards. `Compare` checks the record counts against those from before the stop. From `Protect`
+//! on, the node is *unverified*, and no path returns it to rotation before a `Compare` has passed.
 //!
-//! `data::procedure` implements the effects. If the node's assigned work (its intent) has no data
-//! policy, they are all skipped.
+//! `data::procedure` implements the effects. The `Work` is the host's progress on its current intent.
+//! If that intent has no data policy, the effects are all skipped.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
@@ -36,7 +36,7 @@ use super::ledger::Work;
 use super::{exits, failure, fence, reports};
 
 const RETRY_PAUSE: Millis = Millis(500);
-/// How often a rehearsal or a `Protect` is tried if its failure may pass.
+/// The most attempts at a `Rehearse` or a `Protect` whose failure may be temporary.
 const ATTEMPTS_MAX: u32 = 3;
 
 /// The ledger's record of which data checks the node still needs. It outlasts the work, because
@@ -65,26 +65,29 @@ pub enum DataEffect {
     /// Counts the data again. A `Permanent` failure means that data is missing.
     Compare,
     /// Delivers the stored writes, and lets clients and peers reach the database again. It also
-    /// confirms that the ledger has the losses that `Compare` reported, and collects the result of
-    /// the start's own commands. A `Permanent` failure means that one of them failed.
+    /// confirms that the ledger has the losses that `Compare` reported, and waits for the commands that
+    /// follow a start, such as `ExecStartPost=`. A `Permanent` failure means that one of those commands
+    /// failed.
     Replay,
 }
 
 /// The output of a successful data effect.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DataOutcome {
-    /// Only `Protect` and the export for a reboot set this.
+    /// The protections that are now in effect. Only `Protect` sets this, and the export of the secrets
+    /// before a reboot.
     pub protection: Protection,
     /// Findings for the operator.
     pub notes: Vec<NodeFinding>,
     /// Replicated writes were dropped, so the plan must pause.
     pub pause: bool,
     pub lost: Vec<LostData>,
-    /// Only the export for a reboot sets this.
+    /// What the operator should expect of the node next. Only the export before a reboot sets this.
     pub outlook: Option<Outlook>,
-    /// Only `Replay` sets this. The running process was started without the firewall rules.
+    /// The host has *stepped aside*: a rollback failed to start the database behind the firewall rules
+    /// that shut clients out, so the host started it without them. Only `Replay` sets this.
     pub has_stepped_aside: bool,
-    /// A process has exited without a confirmed save.
+    /// A database process has exited, and nothing confirms that it saved its data first.
     pub has_unsaved_exit: bool,
 }
 
@@ -94,12 +97,14 @@ impl DataOutcome {
     ///
     /// `is_timing_valid` is false if other work on the machine may have slowed the rehearsal down.
     pub fn from_rehearsal(findings: &[Finding], is_timing_valid: bool) -> Self {
+        // `ValuesNotCompared` means that the old binary failed in the rehearsal, on its own data.
         let is_old_broken = findings.contains(&Finding::ValuesNotCompared);
         let mut outcome = Self::from_findings(findings);
         for (finding, note) in findings.iter().zip(&mut outcome.notes) {
             let risk = match finding {
-                // An empty list means that the old binary did not start. If it fails on its own data
-                // too, that says nothing about the release.
+                // An empty list means that the old binary did not start on the files that the new
+                // release left. If it fails on its own data too, that is no evidence against the
+                // release.
                 Finding::RollbackWouldLose(losses) if losses.is_empty() && is_old_broken => {
                     continue;
                 }
@@ -149,6 +154,7 @@ impl From<Objection> for Failure {
             _ => FailureKind::Permanent,
         };
         Self {
+            // Only missing data is evidence against the release. Any other failure is the host's own.
             is_own: !matches!(objection, Objection::Missing(_)),
             is_refusal: matches!(objection, Objection::WouldLose { .. }),
             ends_with_process: matches!(
@@ -215,8 +221,9 @@ pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flo
     Some(context.run_for_work(effect))
 }
 
-/// Returns the `Protect` effect. The ledger is marked first, so that clients are let in again even
-/// if the daemon crashes during the effect.
+/// Takes the node out of rotation, and returns the `Protect` effect. The ledger first records that a
+/// `Compare` and a `Replay` are due, so that clients are let in again even if the daemon crashes during
+/// the effect.
 pub(super) fn begin_protection(context: &mut StepContext, task: DataTask) -> Effect {
     context.set_ready(false);
     context.ledger.data.holds_writes = true;
@@ -288,8 +295,9 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
             failure,
         ));
     }
-    // Any other failure is retried until the deadline, and at least once, because a single attempt can
-    // outlast that. It does not blame the release.
+    // Any other failure is retried until the deadline. It is retried at least once, because a single
+    // attempt can outlast the deadline. The work then fails as `RejoinFailed`, which does not blame the
+    // release.
     let limit_ms = if is_comparison {
         deadlines.verify.0
     } else {
@@ -303,8 +311,9 @@ pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow
     })
 }
 
-/// Returns what must still happen before the node returns to rotation. The stored writes wait for
-/// the comparison, because a database with missing data is about to be replaced.
+/// Returns the effect that must still run before the node returns to rotation. `Replay` waits for
+/// `Compare`, because a database with missing data is about to be rolled back, and must not get the
+/// stored writes.
 pub(super) fn due_effect(context: &StepContext) -> Option<DataEffect> {
     if is_comparison_due(context) {
         return Some(DataEffect::Compare);
@@ -318,7 +327,8 @@ pub(super) fn due_effect(context: &StepContext) -> Option<DataEffect> {
 
 /// Records why a comparison failed, for `status`.
 pub(super) fn comparison_failed(context: &mut StepContext, failure: &Failure) {
-    // Unfinished work retries any other failure, and reports it if it lasts.
+    // A `Permanent` failure means that data is missing. Any other failure is recorded only outside an
+    // update, because an update retries it and reports it if it lasts.
     let is_in_progress = context.ledger.has_unfinished_work();
     if failure.kind == FailureKind::Permanent || !is_in_progress {
         context.ledger.data.missing_data = Some(failure.detail.clone());
@@ -360,7 +370,8 @@ pub(super) fn data_effect_done(
         DataEffect::Protect(_) => {
             context.ledger.data.holds_writes = protection.holds_writes;
             context.ledger.data.is_unverified = protection.comparison_due;
-            // An isolated host also protects the data, outside any work.
+            // A host without a quorum also runs `Protect` when it recovers its database on its own
+            // (`ledger.recovery`). That protection does not belong to the work's restart.
             let is_planned = matches!(
                 context.ledger.step(),
                 Some(Step::BackingUp | Step::Restarting)
@@ -372,7 +383,8 @@ pub(super) fn data_effect_done(
         DataEffect::Compare => {
             context.ledger.data.missing_data = None;
             context.ledger.data.is_unverified = false;
-            // Only a `Replay` keeps the next comparison from reporting these losses again.
+            // `Compare` reports its losses again until a `Replay` confirms that the ledger has them, so
+            // schedule a `Replay` even if no writes are stored.
             context.ledger.data.holds_writes |= has_lost;
             context.update_work(|work| {
                 if let Some(protection) = &mut work.restart.protection {
@@ -384,7 +396,8 @@ pub(super) fn data_effect_done(
     }
 }
 
-/// Describes the work to the data checks. Returns `None` if the intent has none.
+/// Describes the work to the data checks. Returns `None` if the intent has no data policy, or starts no
+/// binary.
 fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
     let intent = &work.intent;
     let policy = intent.checked_policy()?.clone();

@@ -1,8 +1,13 @@
-//! Records what a finished effect (an operation on the host) has changed, whoever started it.
+//! Records what a finished effect (an operation on the host) has changed. This applies to every effect,
+//! whether an update, a cleanup or a recovery started it.
 //!
-//! The ledger's expectation is updated, so that the next probe does not take the host's own change for
-//! an external one. The stored probe is updated too, because reports include it until the next one
+//! The host compares each health probe with `ledger.expected`, the process and binaries that it
+//! expects, to detect changes by others. That field is updated here, so that the host's own change does
+//! not look external. The last probe is updated too, because reports include it until the next probe
 //! arrives.
+//!
+//! The *prepared* binary is a verified file beside the install path, which a *swap* renames over the
+//! installed binary.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::plans::progress::Step;
@@ -14,6 +19,8 @@ use super::input::{EffectOutput, Failure, Process};
 use super::runs::{Cause, Starter};
 use super::{binaries, data_checks, drain};
 
+/// Records the result of `effect`. Most failures change nothing here, and are handled by the effect's
+/// caller.
 pub(super) fn record(
     context: &mut StepContext,
     effect: &Effect,
@@ -49,11 +56,12 @@ fn record_success(context: &mut StepContext, effect: &Effect, output: &EffectOut
         (Effect::Undrain, _) => record_undrain(context),
         (Effect::Swap { digest, .. }, _) => record_swap(context, *digest),
         (Effect::Data(effect), _) => data_checks::data_effect_done(context, effect, output),
+        // Before a reboot, `Flush` also exports the secrets that the database holds only in memory.
         (Effect::Flush { .. }, EffectOutput::Data(outcome)) => drain::export_done(context, outcome),
         (Effect::Stop { .. }, output) => {
             context.ledger.runs.record_end(Cause::Host, context.now.ms);
             set_process(context, None, None);
-            // The stop has a finding if the host has killed a hung database.
+            // A stop returns a finding for the operator only if the host had to kill a hung database.
             if let EffectOutput::Data(outcome) = output {
                 data_checks::report_outcome(context, outcome.clone());
             }
@@ -80,6 +88,8 @@ const fn record_undrain(context: &mut StepContext) {
 
 /// Records that the prepared binary was renamed over the installed one.
 fn record_swap(context: &mut StepContext, digest: Digest) {
+    // An irreversible release counts as the last good binary from now on, because the previous one
+    // could corrupt the migrated data.
     binaries::record_irreversible_install(context, digest);
     set_prepared(context, None);
     context.ledger.expected.installed = Some(digest);
@@ -89,12 +99,15 @@ fn record_swap(context: &mut StepContext, digest: Digest) {
     }
 }
 
+/// Records that this host has started `process` from the binary `digest`.
 fn record_start(context: &mut StepContext, process: Process, digest: Digest) {
     set_process(context, Some(process), Some(digest));
+    // The process manager's restart count is read again, so that this start does not look like a crash.
     context.memory.exits.restart_count_baseline = None;
     let ledger = &mut *context.ledger;
     let starter = match ledger.step() {
-        // A rollback's last attempt (see `fence`) can start in `Verifying`.
+        // If a rollback's binary keeps exiting, the host starts it once more without the firewall rules
+        // (see `fence`). That start happens in `Verifying`, and belongs to the plan too.
         Some(Step::Restarting | Step::Verifying) => Starter::Plan,
         _ => Starter::Recovery,
     };
@@ -103,7 +116,8 @@ fn record_start(context: &mut StepContext, process: Process, digest: Digest) {
         .record_start(process, digest, starter, context.now.ms);
     ledger.binaries.swapped = false;
     ledger.binaries.awaiting_restore = None;
-    // The failed comparison was of another process, so the data must be compared again.
+    // `missing_data` is set if the data checks found records missing in the previous process. That
+    // result does not apply to the new process, whose data must be checked again.
     if ledger.data.missing_data.take().is_some() {
         ledger.data.is_unverified = true;
     }

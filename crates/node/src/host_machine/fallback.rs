@@ -1,12 +1,15 @@
-//! Keeps a rollback from leaving a database down that was running.
+//! Keeps a failed rollback from leaving a database down that was running before the rollback.
 //!
-//! A rollback can fail because the database's replication group no longer accepts the old version.
-//! The host guards against that in two ways:
+//! A rollback can fail because the database's replication group, such as an etcd cluster, no longer
+//! accepts the old version (the *target*). The host guards against that in two ways:
 //!
 //! 1. Before the restart, `refuse_old_version` checks the minimum version that the database reports.
-//! 2. Not every database reports one. The host therefore records the binary that worked before the
-//!    rollback (the *working binary*), and `drive` reinstalls it if the old one fails to start. It does
-//!    the same if the data checks refuse the rollback after the stop.
+//! 2. Not every database reports a minimum. The host therefore records the binary that worked before
+//!    the rollback (the *working binary*), and `drive` reinstalls it if the target fails to start. This
+//!    is the *fallback*. It also runs if the data checks refuse the rollback after the stop.
+//!
+//! The *work* is the host's progress on its current intent, and the work's *answer* is its final
+//! result.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -81,8 +84,9 @@ fn is_working(context: &StepContext, probe: &HealthProbe) -> bool {
         && !data_checks::is_comparison_due(context)
 }
 
-/// Records the binary that a rollback has stopped, because the data checks then refused the target.
-/// No other binary reads all the data, so it is started again even if it was unhealthy.
+/// Records the stopped binary as the working binary, after the data checks have refused to start the
+/// rollback's target. Only the stopped binary reads all the data, so it is started again even if it was
+/// unhealthy.
 pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
     let digest = work
         .restart
@@ -91,8 +95,10 @@ pub(super) fn record_stopped_binary(context: &mut StepContext, work: &Work) {
     context.update_work(|work| work.restart.working_binary = digest);
 }
 
-/// Whether the work is a rollback that the host may undo. One that restores a copy of the whole data
-/// directory discards the data that the working binary needs.
+/// Whether the work is a rollback that the host may undo on its own. It may not in a hard fork, where
+/// all nodes must run one version, or if a database backup is restored (`is_independent` covers both).
+/// A rollback that restores a copy of the whole data directory also discards the data that the working
+/// binary needs.
 const fn is_reversible(context: &StepContext, work: &Work) -> bool {
     work.is_rollback() && work.is_independent() && context.ledger.data_copy.is_none()
 }
@@ -121,7 +127,9 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     if probe.database.installed != Some(target) || digest == target {
         return None;
     }
-    // The fallback ends if the rollback target works after all, or once it has been attempted.
+    // The fallback ends if the target is healthy after all. It also ends once this daemon has attempted
+    // it for the current intent, which `IsolatedRecovery::Restored` records whether or not it
+    // succeeded.
     let has_started = probe.database.healthy && probe.database.digest == Some(target);
     let was_attempted = context.memory.recovery.fallback_for
         == Some(context.ledger.newest_generation)
@@ -130,6 +138,8 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
         context.update_work(|work| work.restart.working_binary = None);
         return None;
     }
+    // Wait if the target responds and may yet become healthy, if an operator has stopped the database,
+    // or if the next retry is not due.
     if probe.responds()
         || probe.manager.stopped_by_operator
         || context.now.ms < context.memory.recovery.retry_at_ms
@@ -137,6 +147,8 @@ pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
         return None;
     }
     context.memory.recovery.fallback_for = Some(context.ledger.newest_generation);
+    // The reinstall uses the recovery procedure of a host without a quorum, which runs only once. Clear
+    // its earlier result so that it can run.
     context.ledger.recovery = None;
     Some(restore::begin_restore(context, &probe, Some(digest)))
 }

@@ -1,5 +1,5 @@
-//! Keeps the host's own firewall rules from becoming the outage, and a release from being blamed for
-//! a fault of the host.
+//! Keeps the host's own firewall rules from prolonging an outage, and keeps a release from being blamed
+//! for a fault of the host.
 //!
 //! During a restart, firewall rules (the *fence*) keep clients away from the database until its data
 //! has been checked. This file makes three decisions about a restart that goes wrong:
@@ -10,7 +10,8 @@
 //! - If that attempt succeeds, or the previous binary fails just as the release did, the host reports
 //!   that the release is not at fault, so that it is not quarantined.
 //!
-//! `docs/internals/data-checks.md` describes the fence.
+//! The *work* is the host's progress on its current intent, such as an update or a rollback. It is
+//! *answered* once it has a final result. `docs/internals/data-checks.md` describes the fence.
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::fleet::intent::Goal;
@@ -47,20 +48,26 @@ impl Host {
     pub fn is_restart_progressing(&self, now_ms: u64) -> bool {
         let in_flight = self.ledger.in_flight.as_ref();
         let is_recovering = in_flight.is_some_and(|it| it.owner == EffectOwner::IsolatedRecovery);
+        // The host is restarting the database on its own, outside a plan, usually because it has no
+        // quorum.
         if is_recovering || self.ledger.is_restoring() {
             return true;
         }
         let Some(work) = &self.ledger.work else {
             return false;
         };
-        // A daemon that has just started has not seen the plan yet.
+        // A daemon that has just started has no cluster state yet, and assumes that the plan is active.
         let applied = self.memory.applied.as_ref();
         let is_plan_active = applied.is_none_or(|applied| applied.is_plan_active);
         match work.phase {
+            // `Drained` is where an operator's drain rests, so no restart is in progress.
             Phase::At(step) => step != Step::Drained,
             Phase::Reverting(_) => true,
+            // The work has not begun, and waits for a permit, which only an active plan grants.
             Phase::Accepted => is_plan_active,
             Phase::Answered { .. } => {
+                // If an update has just ended, the leader may be about to order its rollback. If the
+                // work was itself a rollback, no further restart is expected.
                 let has_just_ended = now_ms.saturating_sub(work.since_ms) < ROLLBACK_WAIT_MS;
                 is_plan_active && !work.is_rollback() && has_just_ended
             }
@@ -85,7 +92,8 @@ fn has_not_started(context: &StepContext, work: &Work, step: Step, class: Class)
     }
 }
 
-/// Whether the database is down, or was restarted after this host had started it.
+/// Whether the process that this host started has exited since: the database is down or has crashed, or
+/// the process manager's restart count is above its value at that start (the `baseline`).
 fn has_exited(memory: &Memory) -> bool {
     let Some(probe) = &memory.probe else {
         return false;
@@ -139,7 +147,8 @@ pub(super) fn drive_last_attempt(
     })
 }
 
-/// Gives the process of the last attempt a verification of its own, with a new timeout.
+/// Records that the last attempt has started a process, and restarts the health verification and its
+/// timeout for that process.
 pub(super) fn last_attempt_started(context: &mut StepContext) {
     let now_ms = context.now.ms;
     context.update_work(|work| {
@@ -149,15 +158,17 @@ pub(super) fn last_attempt_started(context: &mut StepContext) {
     context.memory.begin_verification();
 }
 
-/// Runs whenever work fails. Remembers a release that has failed to start, and clears it of blame if
-/// the previous binary also fails to start in the same plan's rollback.
+/// Runs whenever work fails. If an update's release has failed to start, this remembers the plan. If
+/// the previous binary then also fails to start in that plan's rollback, this reports that the host is
+/// at fault, and not the release.
 ///
-/// The previous binary must have its own files back. On files that the release may have changed, its
-/// failure would be no evidence.
+/// That conclusion requires that the rollback has restored the previous binary's own files. On files
+/// that the release has changed, the release could still be the cause of the second failure.
 pub(super) fn compare_failed_starts(context: &mut StepContext, step: Step, class: Class) {
     let Some(work) = context.work() else {
         return;
     };
+    // A last attempt is made only after a failed start.
     let has_failed_to_start =
         has_not_started(context, work, step, class) || work.restart.last_attempt.is_some();
     let failure = work.progress.failure.as_ref();
@@ -175,7 +186,8 @@ pub(super) fn compare_failed_starts(context: &mut StepContext, step: Step, class
     }
 }
 
-/// Reports that the database has recovered once the rules were gone.
+/// Reports that the firewall rules caused the failure, because the database started once they were
+/// removed.
 pub(super) fn report_own_fault(context: &mut StepContext) {
     spare_release(context, RULES_WERE_THE_CAUSE);
 }

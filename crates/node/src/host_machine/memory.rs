@@ -1,9 +1,11 @@
 //! `Host`, the complete state of the state machine that updates one database host, and `Memory`,
 //! its volatile part.
 //!
-//! `Memory` holds the latest health probe, counters and retry times. It is lost when the daemon
-//! exits, and rebuilt from new inputs. This file also computes when the daemon
-//! must next probe or wake up.
+//! `Memory` holds the latest health probe, counters and retry times. It is lost when the daemon exits,
+//! and rebuilt from new inputs. This file also computes when the daemon must next probe or wake up.
+//!
+//! The *work* in the ledger is the host's progress on its current intent, such as an update. An
+//! *effect* is one operation of that work, such as a stop.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -24,8 +26,8 @@ use super::revert::Cleanup;
 use super::rotation::Balancers;
 use super::statements::Tracker;
 
-/// The default probe interval. It fits four probes into `PROBE_AGE_MAX`, so a disruptive step
-/// rarely waits for one.
+/// The default probe interval. A disruptive step needs a probe that is at most `PROBE_AGE_MAX` old.
+/// Four probes fit into that time, so the step rarely waits for one.
 const PROBE_INTERVAL: Millis = Millis(250);
 /// The shortest interval between probes of a database that is starting.
 const STARTUP_PROBE_INTERVAL: Millis = Millis(20);
@@ -54,15 +56,17 @@ pub struct Memory {
     pub probe_requested: bool,
     /// The current run of good or bad probes.
     pub health: HealthStreak,
-    /// When the database was last seen catching up with its group after verification.
+    /// When the restarted database was last seen still catching up with its replication group.
     pub catching_up_ms: u64,
     /// The latest restarts that neither this host nor an operator caused, oldest first.
     pub restarts: Vec<UnplannedRestart>,
+    /// The evidence that the database process has exited.
     pub exits: ExitWatch,
-    /// The prepared binary that this daemon process has verified.
+    /// The *prepared* binary, the file that will replace the installed one, if this daemon process has
+    /// verified its digest.
     ///
-    /// After a daemon restart, the file is verified again before a permit is requested. On a slow
-    /// disk, reading a large binary can outlast the permit's lease.
+    /// After a daemon restart, the file is verified again. That happens before a permit is requested,
+    /// because on a slow disk, reading a large binary can outlast the permit's lease.
     pub verified_binary: Option<Digest>,
     /// The ID of the effect for which `Action::Cancel` was sent.
     pub cancelled: Option<u64>,
@@ -70,17 +74,23 @@ pub struct Memory {
     pub retry_at_ms: u64,
     /// The plan whose release has failed to start on this host.
     pub failed_start_in: Option<PlanId>,
+    /// Whether this host is in contact with a quorum.
     pub(super) contact: Contact,
+    /// Which readiness the load balancers have seen.
     pub(super) balancers: Balancers,
+    /// The timers that delay the reports to the leader.
     pub(super) reports: ReportTimers,
+    /// Limits how often a cleanup outside any work, such as an undrain, is repeated.
     pub(super) cleanup: Cleanup,
+    /// The state of a recovery of the database outside a plan.
     pub(super) recovery: RecoveryAttempt,
+    /// Tracks whether more SQL statements fail on a new release than before.
     pub(super) statements: Tracker,
 }
 
 impl Memory {
-    /// Forgets the health and the exit of the previous process, so that they can neither verify nor
-    /// fail the new one.
+    /// Forgets the health probes and the exit of the previous process, so that they cannot make the new
+    /// process pass or fail its verification.
     pub(super) const fn begin_verification(&mut self) {
         self.health = HealthStreak::Unknown;
         self.exits.first_exit_ms = None;
@@ -116,8 +126,9 @@ impl Host {
         (interval, deadlines.health_timeout)
     }
 
-    /// Returns the interval while the new process does not respond yet. It grows, so that waiting for
-    /// the next probe adds about a fortieth to the time of the start.
+    /// Returns the probe interval while the new process does not respond yet. It is a fortieth of the
+    /// time that the start has taken so far, so waiting for the next probe prolongs the outage by at
+    /// most that share.
     fn startup_probe_interval(&self) -> Option<Millis> {
         let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
         let interval = Millis(probe.at_ms.saturating_sub(work.since_ms) / 40);
@@ -125,8 +136,10 @@ impl Host {
             .then(|| interval.max(STARTUP_PROBE_INTERVAL))
     }
 
-    /// Returns the interval in a rollback whose clients wait, unless the operator has set one. Only a
-    /// new release needs time in which to crash before clients reach it.
+    /// Returns a short probe interval for a rollback that keeps clients waiting, while the database is
+    /// healthy but needs more good probes to pass. The normal interval gives a new release time to
+    /// crash before clients reach it, which the previous binary does not need. An interval that the
+    /// operator has set is kept.
     fn rollback_probe_interval(&self) -> Option<Millis> {
         let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
         let deadlines = &work.intent.deadlines;
@@ -144,8 +157,9 @@ impl Host {
         times.filter(|due_ms| *due_ms > now_ms).min()
     }
 
-    /// Returns when the current step's timed wait ends: the drain grace period, the settling time
-    /// after the node is ready, or the soak.
+    /// Returns when the current step's timed wait ends. The waits are the grace period of a drain, the
+    /// settling time after the node is ready again, and the *soak*, in which the updated node must stay
+    /// healthy.
     fn wait_ends_ms(&self) -> Option<u64> {
         let work = self.ledger.work.as_ref()?;
         let Phase::At(step) = work.phase else {

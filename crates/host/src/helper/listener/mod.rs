@@ -7,9 +7,11 @@
 //! | Hold | The daemon's order for a restart: store the peers' writes, and shut clients out |
 //! | Fence | A period of a hold in which firewall rules let no client reach the database. Record counts from before and after the restart are then comparable |
 //! | Fence source | The source address that passes the fence. The daemon's own requests use it |
+//! | Marker | A file that tells the daemon to connect from the fence source |
 //! | Release | The end of a hold. The replay may start |
 //! | Standby | After the replay, the listener stays in case the database crashes |
 //! | Dismissal | The end of the standby. The listener exits once it has replayed everything |
+//! | Lease | A file that the daemon touches every second. Its expiry releases and dismisses the listener |
 //!
 //! This file has the setup and the main loop. The loop reads the daemon's order from the files in
 //! `control`, gathers the facts, lets the pure function `next_mode` choose who may reach the
@@ -74,9 +76,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The most disk space that stored writes may use. Further writes are refused.
 const STORE_BYTES_MAX: u64 = 256 << 20;
-/// The mark (`SO_MARK`) of the listener's sockets. It exempts their connections from the rules, and
-/// distinguishes a diverted connection from the database's, which has the same port. It avoids the
-/// higher bits, which container networks and VPNs interpret.
+/// The firewall mark (`SO_MARK`) on the listener's sockets. The rules exempt marked connections. The
+/// mark also distinguishes a connection that the rules diverted to the listener from one that the
+/// database accepted, although both have the same port. The value avoids the higher bits, which
+/// container networks and VPNs interpret.
 const OWN_MARK: u32 = 0x61;
 
 /// What a listener protects, and how it treats clients. It is fixed for the life of the process.
@@ -101,8 +104,8 @@ pub struct ListenerSettings {
 }
 
 impl ListenerSettings {
-    /// Whether a listener with these settings can stay in place of one with `wanted`. Replacing it
-    /// would leave a moment without protection.
+    /// Whether a running listener with these settings also does what the `wanted` settings require. It
+    /// is then kept, because replacing it would leave a moment without protection.
     pub(crate) fn covers(&self, wanted: &Self) -> bool {
         self.database == wanted.database
             && self.bind == wanted.bind
@@ -118,16 +121,18 @@ struct Listener {
     settings: ListenerSettings,
     control: Control,
     lease: Lease,
+    /// The listener's own client for the database.
     upstream: Upstream,
     /// Limits the clients' requests that wait in this process.
     waiting_slots: Semaphore,
-    /// Waiting clients' writes queue up for this lock, and so leave in order of arrival. It holds
-    /// the time at which the first in line last had to wait.
+    /// The writes of waiting clients queue up for this lock, and so reach the database in order of
+    /// arrival. The value is the time at which the write at the head of the line last had to wait.
     turn: Mutex<Instant>,
     state: Mutex<State>,
     /// The connections that the listener has accepted. The process exits only after them.
     connections: TaskTracker,
-    /// The writes that this process is passing on. A fence must wait for them.
+    /// The writes that the listener is forwarding to the database. A fence begins only after they have
+    /// ended, because they could still change the record counts.
     forwarded_writes: TaskTracker,
 }
 
@@ -154,7 +159,8 @@ async fn listen(
     control: &Control,
     connections: TaskTracker,
 ) -> Result<()> {
-    // Reset the files that a killed listener may have left behind.
+    // A killed listener may have left files that claim a fence, or that clients reach the database.
+    // Reset them to the defaults.
     control.lower_fence()?;
     control.confirm_terms(&Terms::Everyone)?;
     control.set(Flag::OPEN, false)?;
@@ -166,6 +172,7 @@ async fn listen(
     let cannot_listen = "cannot open a transparent socket";
     let sockets = peers::bind(&settings).context(cannot_listen)?;
     let targets: io::Result<_> = sockets.iter().map(|socket| socket.local_addr()).collect();
+    // `nft` is the child process that owns the firewall rules. The kernel removes them when it exits.
     let (rules, mut nft) = Rules::install(&settings, targets.context(cannot_listen)?).await?;
     let lease = Lease::new(control.clone());
     let waiting_slots = waiting::slots();
@@ -220,9 +227,11 @@ async fn listen(
 impl Listener {
     /// The main loop. Returns once the mode is `Off`.
     async fn follow_daemon(&self) -> Result<()> {
-        // Exists from the start of a hold until the database is up after the release.
+        // Waits for the clients' running requests to end, and then records the fence. It exists from
+        // the start of a hold until the database is up after the release.
         let mut raiser: Option<FenceRaiser> = None;
-        // When the daemon last needed this listener, and when the replay last was not stuck.
+        // `wanted_at` is when the daemon last needed this listener. `progressed_at` is when the replay
+        // last made progress or could not run. `next_mode` times out on both.
         let mut wanted_at = Instant::now();
         let mut progressed_at = Instant::now();
         loop {
@@ -236,9 +245,10 @@ impl Listener {
                 }
                 is_up = self.replay(&mut progressed_at).await?;
             }
-            // A stuck replay eventually ends the fence, but only time with an open port counts.
-            // Around a closed port the fence costs clients nothing, and it proves to a rollback
-            // that restoring the data-directory copy loses no write.
+            // If the replay is stuck for too long, `next_mode` ends the fence to let clients in. That
+            // time counts only while the database's port is open. While it is closed, clients could not
+            // connect anyway, and an unbroken fence proves that a rollback can restore the
+            // data-directory copy without losing a write.
             let database = self.settings.database;
             if !may_replay || source::accepting_socket(database).await.is_none() {
                 progressed_at = Instant::now();
@@ -247,7 +257,8 @@ impl Listener {
             let order = self.lease.order();
             if matches!(order, Order::Restart(_)) && raiser.is_none() {
                 raiser = Some(FenceRaiser::new(self));
-                // A stalled replay may have let writes pass, but none may during a restart.
+                // A stalled replay may have let new writes overtake the queue. During a restart, every
+                // write must be stored again.
                 state.is_overtaking = false;
             }
             if raiser.is_some() || order != Order::Leave {

@@ -1,6 +1,9 @@
-//! The listener's durable, bounded queue of the SQL statements that peers replicated while the
-//! database was down. It has one file per statement, and counts every statement that is not
-//! delivered in the `Report` that the daemon reads. All methods block.
+//! The durable, bounded queue of the SQL statements that peers replicated while the database was down.
+//! The *listener*, a helper process, accepts them in place of the database, and *replays* them once it
+//! is back.
+//!
+//! The queue has one file per statement. It counts every statement that is not delivered in the
+//! `Report` that the daemon reads. All methods block.
 //!
 //! Statements have no ID, so the database cannot detect a duplicate. A file is therefore renamed to
 //! `.sending` before it is sent. If it still has that name after a crash, it is reported as in
@@ -21,7 +24,8 @@ use super::upstream::Delivery;
 const STORED: &str = "json";
 /// The file extension of the statement that is being sent.
 const SENDING: &str = "sending";
-/// A small file still takes a block.
+/// The disk's block size. A statement's size is rounded up to it, because a small file takes a whole
+/// block.
 const BLOCK_BYTES: u64 = 4096;
 /// How many rejected or in-doubt statements are kept. Older ones are deleted, so that they cannot
 /// fill the disk.
@@ -70,7 +74,8 @@ impl Queue {
                 _ => files::remove_durably(&path)?,
             }
         }
-        // The previous listener was killed, so newer writes may have overtaken these.
+        // Statements remain if the previous listener was killed. The peers may have reached the
+        // database directly since then, so their newer writes may have overtaken these.
         if queue.length() > 0 {
             queue.report.interrupted = true;
             queue.control.save_report(&queue.report)?;
@@ -78,7 +83,8 @@ impl Queue {
         Ok(queue)
     }
 
-    /// Returns true once the statement is on disk, and false if it was refused.
+    /// Stores a statement, and returns true once it is on disk. If the queue is full or the write
+    /// fails, this counts the statement as dropped and returns false.
     pub(crate) fn push(&mut self, statement: &[u8]) -> bool {
         let length = statement.len() as u64;
         let fits = self.bytes + length.next_multiple_of(BLOCK_BYTES) <= self.bytes_max;
@@ -89,6 +95,7 @@ impl Queue {
         }
         self.report.dropped += 1;
         if self.control.save_report(&self.report).is_err() {
+            // The disk is probably full. This counts the dropped statement without a free block.
             self.control.note_refusal();
         }
         false
@@ -133,7 +140,9 @@ impl Queue {
         Ok(())
     }
 
-    /// Sets the statements aside for an operator, so that no later plan applies them to newer data.
+    /// Gives up the replay. Moves the statements aside for an operator, so that no later plan applies
+    /// them to newer data, and clears `Flag::ACTIVE`, which claims that replicated writes are being
+    /// stored.
     pub(crate) fn abandon(mut self) -> Result<(), Error> {
         self.report.interrupted = true;
         self.control.save_report(&self.report)?;
@@ -159,8 +168,9 @@ impl Queue {
         self.next_sequence = sequence + 1;
     }
 
-    /// Moves a rejected or in-doubt statement to the `skipped` directory. The report is saved
-    /// first, so that a crash cannot leave the statement uncounted.
+    /// Counts a rejected or in-doubt statement, and moves it to the `skipped` directory, whose oldest
+    /// files are deleted beyond `SKIPPED_KEPT`. The report is saved first, so that a crash cannot leave
+    /// the statement uncounted.
     fn skip(&mut self, sequence: u64, delivery: Delivery) -> Result<(), Error> {
         let (count, label) = match delivery {
             Delivery::Rejected => (&mut self.report.rejected, "rejected"),

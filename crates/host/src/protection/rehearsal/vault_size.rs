@@ -12,7 +12,8 @@ use crate::protection::session::Session;
 
 /// How many secrets are read at first. Few, because each read adds an entry to the vault's audit log.
 const SIZE_SAMPLE: usize = 64;
-/// How many are read if the first sample is misleading. That fills at most half of the audit log.
+/// How many secrets are read if the first sample contradicts the size of the vault's file. These reads
+/// fill at most half of the audit log.
 const SIZE_SAMPLE_MAX: usize = 5_000;
 /// The import is too short to be worth timing if the vault is below both of these limits.
 const TIMED_SECRETS_MIN: u64 = 16;
@@ -36,8 +37,9 @@ impl Session<'_> {
             sample: sample.unwrap_or_default(),
             file_bytes,
         };
-        // A few large secrets can dominate the import, and a small sample may have too few or too many
-        // of them. It then contradicts the size of the file.
+        // A few large secrets can dominate the import's time, and a small sample may contain too few or
+        // too many of them. The sample is then *misleading*: the total size that it predicts
+        // contradicts the size of the vault's file. A larger sample replaces it.
         if secrets > SIZE_SAMPLE as u64
             && vault.is_sample_misleading()
             && let Some(larger_sample) = sample_secret_sizes(aegis, SIZE_SAMPLE_MAX).await
@@ -53,7 +55,7 @@ impl Session<'_> {
         if let Ok(bytes) = inspector(&data_dir).and_then(aegis::file_bytes) {
             return bytes;
         }
-        // The daemon's sandbox hides the directory, so the root helper has to survey it.
+        // The daemon's sandbox hides the directory, so the root helper must list it (a *survey*).
         let survey = Box::pin(self.survey()).await.ok().flatten()?;
         survey.vault_bytes
     }

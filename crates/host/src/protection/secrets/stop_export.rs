@@ -1,6 +1,6 @@
-//! Exports the database's secrets as systemd stops it outside a plan, for example at a reboot.
-//! Aegis forgets them when it restarts. The unit that `stop_unit` creates calls `run` in a separate
-//! process.
+//! Exports the database's secrets when systemd stops the database outside a plan, for example at a
+//! reboot. Aegis keeps them in its *vault*, and forgets them when it restarts. The systemd unit that
+//! the `stop_unit` module creates calls `run` in a separate process.
 //!
 //! That process needs neither the daemon nor a quorum, so it does not change the daemon's state. It
 //! writes `stopped.json`, with the encrypted secrets and a `Carry`, the record of what was exported
@@ -40,21 +40,22 @@ pub(crate) const FILE: &str = "stopped.json";
 const LOCK_FILE: &str = "stopped.lock";
 /// How long the count of a database without a data directory may take.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long applications get to stop. It leaves time for an export within `stop_unit::TIME_LIMIT`.
+/// How long to wait for the local applications that use the database to stop. It leaves time for an
+/// export within `stop_unit::TIME_LIMIT`.
 const CLIENT_STOP_WAIT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time between the two exports that show whether clients are changing secrets.
 const QUIET_PERIOD: Duration = Duration::from_millis(500);
 /// How long the last export is repeated while clients change a secret during each attempt.
 const REPEAT_PERIOD: Duration = Duration::from_secs(2);
-/// How long a process may outlive the stop of its unit before its export counts as outdated.
+/// How long the holder gets to exit after an export, before `discard_if_spared` may delete that export.
 const EXIT_WAIT: Duration = Duration::from_secs(15);
 
 /// The file's content. Only `carried` is encrypted, so the daemon can adopt the file without the key.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Stopped<T> {
     pub carry: Carry,
-    /// `None` if there is nothing to carry.
+    /// The exported secrets and settings, or `None` if there were none.
     pub carried: Option<T>,
 }
 
@@ -72,28 +73,31 @@ async fn lock(helper: &Helper) -> Result<File, DataError> {
     Ok(run_blocking(move || lock_in(&directory)).await?)
 }
 
-/// Like `lock`, but blocking.
+/// Like `lock`, but blocking. `data_checks` is the directory that contains `stopped.json`.
 pub(crate) fn lock_in(data_checks: &Path) -> Result<File, files::Error> {
     let path = data_checks.join(LOCK_FILE);
     let file = File::create(&path).and_then(|file| file.lock().map(|()| file));
     file.map_err(io_context("lock", &path))
 }
 
-/// Whether a plan is restarting the database. It has then made its own export.
+/// Whether a plan is restarting the database. The plan then exports the secrets itself.
 pub async fn is_planned(helper: &Helper) -> bool {
     State::load(helper)
         .await
         .is_ok_and(|it| it.records.restart().is_some())
 }
 
-/// Describes what an export would lack if it ran now.
+/// Describes what an export would lack if it ran now. Returns `None` if it would be complete.
 pub async fn find_obstacle(aegis: &Aegis, helper: &Helper) -> Option<String> {
     let state = State::load(helper).await;
+    // An earlier export still awaits its import, and its key is lost. It must not be replaced, so no
+    // new secret can be exported.
     if state.is_ok_and(|it| it.records.carry().is_import_due())
         && let Err(why @ DataError::ExportKeyLost { .. }) = Carried::read(helper).await
     {
         return Some(format!("new secrets while {why}"));
     }
+    // `left` lists the losses that an export cannot prevent, such as keys that cannot be read.
     match read_vault(aegis, ExportMode::Probe, Login::Repeat).await {
         Ok((_, left)) => Some(format!(
             "what cannot be exported from the {}",
@@ -107,9 +111,15 @@ pub async fn find_obstacle(aegis: &Aegis, helper: &Helper) -> Option<String> {
 
 /// Exports the secrets if the database runs and systemd is about to stop it. Blocks briefly.
 ///
-/// Clients can still write, so it exports several times: before and after the local applications
-/// have stopped, again to see whether the secrets still change, and again if one changed during the
-/// export. After a failure, the daemon reports the loss as it does after a crash.
+/// Clients can still change secrets, so this exports several times:
+///
+/// 1. If local applications are still stopping, it exports, and then waits for them.
+/// 2. It exports the secrets as those applications have left them.
+/// 3. Unless that wait timed out, it exports again after `QUIET_PERIOD`, to see whether anything
+///    changed.
+/// 4. It repeats the export, for up to `REPEAT_PERIOD`, while the vault changes during each attempt.
+///
+/// If the export fails, the daemon reports the loss as it does after a crash.
 pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), DataError> {
     let process = proc::find_database(install, port).and_then(ProcessIdentity::from_pid);
     let Some((process, launch)) = process.and_then(|it| Some((it, Launch::from_pid(it.pid)?)))
@@ -125,8 +135,9 @@ pub async fn run(catalog: &Catalog, install: &Install, port: u16) -> Result<(), 
         let found = async { OwningUnits::of(process.pid)?.has_stopping_clients().await };
         found.await.unwrap_or(false)
     };
-    // An application may change secrets as it stops. systemd stops the database only after it, so this
-    // wait does not delay a shutdown. The first export remains if the second fails.
+    // An application may change secrets as it stops. systemd stops the database only after its
+    // applications, so this wait does not delay a shutdown. The export before the wait remains if the
+    // later ones fail.
     if has_clients().await {
         export(catalog, &key, process, &launch, None).await?;
         while Instant::now() < deadline && has_clients().await {
@@ -186,11 +197,15 @@ async fn export(
     let has_exited = || DataError::failed("the database exited during the export");
     let run = Some(run_of(process).ok_or_else(has_exited)?);
     let memory = directory.as_deref().and_then(|it| memory_in(it, run).ok());
-    // Without the vault's time, the daemon reports that the export may be incomplete.
+    // `memory` has the time at which the vault's file was last written, which later shows whether a
+    // secret changed after the export. Without that time, the daemon reports that the export may be
+    // incomplete.
     let memory = memory.unwrap_or(MemoryState::without_files(run));
+    // If the carry's holder is an earlier process, record that it has exited and what it has lost.
     carry.note_unplanned_exit(memory, None, &adapter.models_in_memory());
     let mode = carry.export_mode();
-    // If the database reads its secrets back from its own files, export only the shield's settings.
+    // If the database reads its secrets back from its own files, export only the settings of its
+    // *shield*, the request filter, which it also forgets at a restart.
     let keeps_secrets = aegis.keeps_secrets(launch, directory.as_deref()).await;
     let vault: (Secrets, _) = match keeps_secrets {
         true => Default::default(),
@@ -211,7 +226,8 @@ async fn export(
     {
         carry.record_volatile(models)?;
     }
-    // The responses may have come from an empty successor, and must not replace a good export.
+    // If the process has exited, the responses may have come from a new process with an empty vault.
+    // They must not replace a good export.
     if !process.is_running() {
         return Err(has_exited());
     }
@@ -241,8 +257,8 @@ pub(super) async fn is_stop_pending(helper: &Helper) -> Result<bool, DataError> 
     Ok(path(helper).exists() && exported_process(helper).await?.is_some())
 }
 
-/// Deletes the export if its stop was cancelled or has spared the process. It could otherwise revive
-/// a secret much later.
+/// Deletes the export if the stop was cancelled or has spared the holder. Otherwise a much later
+/// restart could import the old export, and bring back a secret that was since changed or deleted.
 pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), DataError> {
     let Ok(written) = path(helper).metadata().and_then(|it| it.modified()) else {
         return Ok(());
@@ -258,8 +274,8 @@ pub(super) async fn discard_if_spared(helper: &Helper) -> Result<(), DataError> 
     Ok(())
 }
 
-/// Moves the export of a process that has exited into the daemon's own export file and state. The
-/// file is deleted last, so this is safe to repeat after a crash.
+/// If the holder has exited, moves the content of `stopped.json` into the daemon's own export file and
+/// state. `stopped.json` is deleted last, so this is safe to repeat after a crash.
 pub(super) async fn adopt(
     helper: &Helper,
     key: ExportKey,

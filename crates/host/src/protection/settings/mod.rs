@@ -31,8 +31,9 @@ pub(super) use self::staged::Staged;
 use super::site::Site;
 use super::state_file::StateFile;
 
-/// Runs those steps for one node. It maintains the stored edit (`State::settings`), and the earlier
-/// version of the ecosystem file against which edits are found.
+/// Rehearses and applies the edits of one node's settings. It maintains the stored edit
+/// (`State::settings`), and a saved version of the ecosystem file, with which it compares the current
+/// file to find edits.
 pub struct StartSettings {
     site: Arc<Site>,
     state_file: Arc<StateFile>,

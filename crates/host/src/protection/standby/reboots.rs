@@ -1,5 +1,12 @@
-//! Withdraws the possible loss of an outage in which every peer was down too.
-//! `data::outage` in the `node` crate decides.
+//! Avoids a false report of lost writes after the reboot of a host that runs every database node.
+//!
+//! During a plan, the daemon takes regular *samples* of whether its node receives the writes that peers
+//! replicate. An *outage* is a period in which the node did not, and is reported as a possible loss. If
+//! the peers run on the same host, a reboot stops them too, so no write was missed. The daemon then
+//! *withdraws* the outage: it removes the possible loss before it is reported.
+//!
+//! This file gathers the times of the boot and of each database's start. `Outage::is_shared_with_peers`
+//! in the `node` crate judges them.
 
 use aegis_updates_host_os::{ProcessIdentity, is_local_address, proc, run_blocking, unix_ms};
 use aegis_updates_node::data::outage::SharedReboot;
@@ -8,20 +15,22 @@ use super::record::RecordGuard;
 use crate::protection::peers::resolve_one;
 use crate::protection::runs::run_of;
 
-/// How long after a reboot the report waits for the database and the cluster's state.
+/// How long after a boot the report of an outage is delayed, so that the database can start and the
+/// cluster state can arrive.
 const SETTLE_MS: u64 = 15_000;
 
 fn started_unix_ms(pid: u32) -> Option<u64> {
     Some(run_of(ProcessIdentity::from_pid(pid)?)?.started_unix_ms)
 }
 
-/// A container keeps the kernel's boot time, so this takes the start of the init process.
+/// Returns when the host booted. This is the start time of the init process, because the kernel's boot
+/// time does not change when a container restarts.
 fn booted_unix_ms() -> Option<u64> {
     started_unix_ms(1)
 }
 
-/// Returns when the process on a port has started. The outer `None` is unknown, and the inner one
-/// a closed port.
+/// Returns when the process that listens on `port` started. Returns `Some(None)` if the port is closed,
+/// and `None` if the time cannot be determined.
 async fn server_started_unix_ms(port: u16) -> Option<Option<u64>> {
     let listening = run_blocking(move || proc::listening(port)).await.ok()?;
     match listening.sockets {
@@ -45,7 +54,9 @@ impl RecordGuard<'_> {
         let Some((reboot, is_over)) = self.shared_reboot().await else {
             return;
         };
-        // The plan may restart the peers later, which must not change the verdict.
+        // `was_peer_alone` means that a peer may have served while this database was down. It is never
+        // cleared here: the plan may restart that peer later, and its new start time would hide the
+        // earlier one.
         self.cache.was_peer_alone |= !outage.is_shared_with_peers(reboot);
         if !is_over || self.cache.was_peer_alone {
             return;
@@ -54,15 +65,19 @@ impl RecordGuard<'_> {
         self.withdraw_outage();
     }
 
-    /// Returns the times of an earlier daemon's last sample, and of a boot since then.
+    /// If the host has rebooted since the previous daemon's last sample, returns the time of that
+    /// sample and the time of the boot.
     fn last_reboot(&self) -> Option<(u64, u64)> {
         let times = self.cache.earlier_sample_unix_ms.zip(booted_unix_ms());
         times.filter(|(sampled, booted)| sampled < booted)
     }
 
-    /// Returns `None` unless every peer is on this host. Also returns whether the database listens.
+    /// Returns the times of the last reboot and of the databases' starts, and whether this node's
+    /// database listens again, which ends the outage. Returns `None` if there was no reboot, if a peer
+    /// is on another host, or if a time is unknown.
     async fn shared_reboot(&self) -> Option<(SharedReboot, bool)> {
         let (sampled_unix_ms, booted_unix_ms) = self.last_reboot()?;
+        // These settings have the addresses of this node's database and of its peers.
         let listener = &self.coverage.as_ref()?.listener;
         let peers = self.site.link.peers();
         if peers.is_empty() || !listener.peers.iter().copied().all(is_local_address) {

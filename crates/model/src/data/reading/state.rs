@@ -1,13 +1,12 @@
-//! What a reading knows about a model apart from its counts, and the losses that only this can
-//! show.
+//! Finds the data losses that a comparison of record counts would miss.
 //!
 //! A `Reading` has the record counts that one database binary reported, by *model*: a kind of data
 //! such as `sql`. Counts miss a loss if the binary *lacks* the model (it has no API route for it),
 //! if the records are not saved yet, or if they expire. `ModelState` adds the facts for those
 //! cases.
 //!
-//! A *trial* runs binaries one after the other on a scratch copy of the files. Every method that
-//! returns losses is called on the earlier reading.
+//! A *trial* runs binaries one after the other on a scratch copy of the files. In a method that
+//! compares two readings for losses, `self` is the earlier reading.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +16,8 @@ use super::{Amount, Loss, Reading};
 
 /// A record that was due to expire within this time does not count as lost.
 const EXPIRY_MARGIN_MS: u64 = 60_000;
-/// Names the expiring records in messages, as if they were an item.
+/// The name under which messages list the expiring records, in place of an *item* (a table or
+/// collection).
 pub(crate) const EXPIRING_ITEM: &str = "all that have a TTL";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,14 +25,16 @@ pub(crate) const EXPIRING_ITEM: &str = "all that have a TTL";
 pub struct ModelState {
     /// The model's paths in the data directory that have content.
     pub filled: BTreeSet<String>,
-    /// The same paths after the binary's clean stop, if a trial has stopped it.
+    /// The model's paths that had content after the binary's clean stop. `None` unless a trial stopped
+    /// it.
     pub filled_at_stop: Option<BTreeSet<String>>,
     /// Records reach the files only with the periodic save and at a clean stop.
     pub saves_late: bool,
     pub expiring: Option<Expiring>,
 }
 
-/// The records that have a TTL. The counts omit them, because they can expire between any two.
+/// The records that have a time to live (TTL). The ordinary counts omit them, because they can expire
+/// between two readings.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expiring {
     pub count: u64,
@@ -113,13 +115,15 @@ impl Reading {
         (self.lacks(model) && !files.is_empty()).then_some(files)
     }
 
-    /// Whether a save that is still to come explains why the same binary found fewer records in `trial`
-    /// than in this live reading.
+    /// Whether the model's records may merely be waiting for the next periodic save. `self` is a
+    /// reading of the live database, and `trial` is a reading in which the same binary found fewer
+    /// records in a copy of the files.
     pub fn awaits_save(&self, model: &str, trial: &Self) -> bool {
         let Some(state) = self.states.get(model) else {
             return false;
         };
-        // Files that have content but yield no item at all are unreadable, and not merely out of date.
+        // If the files have content and the trial found no table or collection in them, they are
+        // unreadable, and not merely out of date.
         let found_nothing = trial.items(model).is_some_and(|it| it.is_empty());
         let is_unreadable = found_nothing && !state.filled.is_empty();
         state.saves_late && !is_unreadable
@@ -133,9 +137,9 @@ impl Reading {
         self.states.get(model)?.expiring
     }
 
-    /// Returns how many records with a TTL this reading has, if `later` has lost them all: its
-    /// binary lacks the model, or it has none although at least one should still be alive. Any
-    /// smaller drop may be expiry.
+    /// Returns this reading's number of records with a TTL, if `later` has lost all of them. That is
+    /// the case if the binary of `later` lacks the model, or if it counts none although at least one
+    /// should not have expired yet. A smaller drop may be expiry, and returns `None`.
     pub(crate) fn dropped_expiring(&self, model: &str, later: &Self) -> Option<u64> {
         let before = self.expiring(model).filter(|it| it.count > 0)?;
         let vanished_early = |after: Expiring| {

@@ -3,9 +3,12 @@
 //!
 //! 1. The *writer*, the binary that wrote the files, exports the model in a form that every version
 //!    reads. The export is stored as a copy of the data that holds only this model.
-//! 2. The export must be complete.
-//! 3. The *target*, the older binary, runs on the export in a *trial*. It must read the same IDs and
-//!    values.
+//! 2. The export must contain every record that the node should hold.
+//! 3. The *target*, the older binary, runs on a scratch copy of the export (a *trial*). If it reads the
+//!    same IDs and values, the conversion is *proven*.
+//!
+//! A `Reading` is what one binary read: its record counts, and hashes of the records. `Facts::counted`
+//! is the reading of the live database, if that could be counted.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -23,8 +26,8 @@ use crate::data::evidence::{Facts, Question, Situation, Stop};
 pub(super) struct Conversions {
     /// The restore that installs each converted model.
     pub proven: BTreeMap<String, Restore>,
-    /// The models whose export was interrupted, so that another attempt may convert them. A model whose
-    /// loss the operator has accepted is left out.
+    /// The models whose export was interrupted, and which another attempt may therefore convert. A
+    /// model whose loss the operator has accepted is left out.
     pub interrupted: Vec<(String, DataError)>,
 }
 
@@ -65,6 +68,7 @@ pub(super) enum Outcome {
 
 /// Asks for the export of one model, and then for the trial that proves it.
 pub(super) fn ask_to_convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
+    // Only some models have an export format, and a binary needs no conversion of its own files.
     if !facts.layout.convertible.contains(model) || facts.task.target == facts.writer {
         return Ok(Outcome::Impossible);
     }
@@ -84,8 +88,9 @@ pub(super) fn ask_to_convert(facts: &Facts, model: &str) -> Result<Outcome, Stop
 fn ask_for_proof(facts: &Facts, model: &str, export: &Converted) -> Result<Outcome, Stop> {
     let mut trial = Trial::new(&Files::Copy(export.copy.clone()), &[facts.task.target]);
     trial.digests.insert(model.to_owned());
-    // Without a live database, the writer was started on a scratch copy for the export. That start may
-    // have changed the records, so the writer must show that another start does not.
+    // Without a live database, the writer was started on a scratch copy for the export, and a start may
+    // change records. The writer therefore runs again in this trial, after the target, and must read
+    // exactly what it exported.
     let is_from_live = facts.counted().is_some();
     if !is_from_live {
         trial.binaries.push(facts.writer);
@@ -104,8 +109,10 @@ fn ask_for_proof(facts: &Facts, model: &str, export: &Converted) -> Result<Outco
 /// Whether the writer has exported all that the node should hold. A conversion would otherwise make
 /// the writer's own loss permanent.
 fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, Stop> {
-    // A binary that has not passed the checks after its start must export at least the last verified
-    // counts, and no attempt of this restart may have lacked records of the model.
+    // `Exposed` means that the writer has not passed the data checks since its start, and that clients
+    // may have written to it. Its export must then reach the last verified counts. It is also rejected
+    // if this attempt of the restart (`missing`) or an earlier one (`suspect`) lost records of the
+    // model, because new records could hide that loss.
     if let Situation::Exposed { missing, suspect } = &facts.situation {
         let was_lacking = missing.iter().any(|loss| loss.model == model) || suspect.contains(model);
         let verified = facts.earlier.as_ref();
@@ -122,10 +129,12 @@ fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, S
     reads_all_files(facts, model, facts.counted().unwrap_or(exported))
 }
 
-/// Whether the `writer` reading has records from every file of the model, apart from the files that
-/// were already unreadable before the update. The conversion leaves those as they are.
+/// Whether the `writer` reading has records from every file of the model. A file is exempt if the
+/// target cannot read it in the copy from before the update either. The conversion leaves such files as
+/// they are.
 fn reads_all_files(facts: &Facts, model: &str, writer: &Reading) -> Result<bool, Stop> {
-    // An empty earlier reading excuses no file.
+    // The second argument is a reading whose unread files are exempt. Try without exemptions first,
+    // because finding them needs a trial.
     if writer.reads_all_files(model, &Reading::default()) {
         return Ok(true);
     }

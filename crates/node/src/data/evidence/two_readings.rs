@@ -5,8 +5,8 @@
 //! turn, on a scratch copy of the data. A `Reading` holds one binary's record counts, by *model* (a
 //! kind of data) and *item* (such as a table or a metric).
 //!
-//! Records can expire between the two runs. If that could explain a lower count, both binaries read
-//! again. For the points of one metric:
+//! Records can expire between the two runs. If that could explain a lower count, each binary reads the
+//! data again in a new trial. This example shows the number of data points in one metric:
 //!
 //! | `writer` | `target` | `writer_again` | `target_again` | Result |
 //! |---|---|---|---|---|
@@ -32,8 +32,9 @@ pub(super) fn lost_by_target(
     let mut fewer_records = Vec::new();
     for loss in writer.losses(target) {
         let ask_to_read_again = |binary| facts.ask_for_confirming_trial(&[binary], &loss.model);
-        // If the records have expired, the writer no longer reads them either. Clients may have
-        // written new ones since, so the target also reads the newer files.
+        // Expiry could explain this loss, so both binaries read again. If the records have expired, the
+        // writer no longer finds them either. Clients may have added records since the first trial, so
+        // the writer's new count is compared with a new count by the target.
         if loss.all_items(|model, item| writer.may_expire(model, item))
             && let Ok(writer_again) = ask_to_read_again(facts.writer)?.reading()
             && let Ok(target_again) = ask_to_read_again(facts.task.target)?.reading()
@@ -46,8 +47,9 @@ pub(super) fn lost_by_target(
     }
     let emptied_files = writer.emptied_by(target);
     let mut changed_values = writer.changed_values(target);
-    // A writer that cannot read a model's files has no values for the target to change. This happens if
-    // an older binary was installed by hand, and is only assumed to have written the files.
+    // Ignore changed values in a model of which the writer read no record, and skipped files that the
+    // target reads. The target has then recovered data, and not changed it. This happens if an older
+    // binary was installed by hand, and is only assumed to have written the files.
     changed_values.retain(|loss| {
         writer.has_records(&loss.model) || target.files_unread_by(&loss.model, writer).is_empty()
     });
@@ -75,7 +77,8 @@ pub(super) fn shrunk_without_expiry(
         let oldest_timestamp = |it: &Reading| it.oldest.get(model)?.get(item).copied();
         let is_expiring = match (oldest_timestamp(first), oldest_timestamp(first_again)) {
             (Some(then), Some(now)) => now > then,
-            // The item has records that expire, and nothing shows that its oldest one has stayed.
+            // Only the repeat has the time of the oldest record. Nothing shows that it is the same
+            // record as before, so assume expiry.
             (None, Some(_)) => true,
             (_, None) => false,
         };

@@ -1,5 +1,6 @@
-//! The steps of the data checks. Each gathers facts from the host, asks `decision` or
-//! `verification`, and carries out the result.
+//! The steps of the data checks, which keep a restart of the database from losing data. Each step
+//! gathers facts through the `DataHost` trait, passes them to a pure function in `data::decision`, and
+//! carries out the result.
 //!
 //! ```text
 //! rehearse -> protect -> (stop) -> before_start -> (start) -> verify
@@ -7,8 +8,16 @@
 //!                +-- retry, replacement or rollback --+---------+
 //! ```
 //!
-//! The records are stored before each change to the files, so any step can be repeated after a
-//! crash. Between restarts, `follow_up` checks each exit of the database.
+//! | Step | Runs | What it does |
+//! |---|---|---|
+//! | `rehearse` | While the node serves | Tries the binary on a scratch copy, to find a loss early |
+//! | `protect` | Before the stop | Shuts clients out, counts the data, and decides what to copy and restore |
+//! | `before_start` | While the database is down | Copies and restores those files |
+//! | `verify` | After the start | Counts the data again, and compares the two counts |
+//! | `follow_up` | Between restarts | Checks what a crash or another unplanned exit has lost |
+//!
+//! The steps keep their progress in `Records`, and store it before each change to the database's files.
+//! Any step can therefore be repeated after a crash of the daemon.
 
 mod carry;
 mod comparison;

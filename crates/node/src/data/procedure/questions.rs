@@ -1,4 +1,5 @@
-//! Runs the decision about a node's data, and gathers from the host each fact that it asks for.
+//! Runs the decision whether a binary may start on a node's data, and gathers from the host each fact
+//! that the decision asks for.
 //!
 //! The decision is a pure function. If it needs an expensive fact, it returns `Stop::Ask` with a
 //! `Question`. `answer` then gathers that fact, adds it to `Facts::answers`, and runs the decision again.
@@ -11,13 +12,14 @@ use aegis_updates_model::data::{
 use super::host::{DataHost, Sampling};
 use crate::data::evidence::{Answers, Facts, Question, Stop};
 
-/// How often a trial is run in all, if it keeps being inconclusive.
+/// The most attempts at a trial that keeps being inconclusive.
 const TRIAL_ATTEMPTS: usize = 3;
 
 /// Answers the decision's questions until it allows or refuses the start. Also returns the facts
 /// with those answers.
 ///
-/// A failed trial, count or export is stored as the answer, because the decision chooses what it means.
+/// If a trial, a count or an export fails, the error is stored as the answer, because only the decision
+/// knows whether it prevents the start. A failure to list or compare files ends the decision.
 pub(super) async fn answer(
     host: &mut impl DataHost,
     mut facts: Facts,
@@ -44,7 +46,8 @@ pub(super) async fn answer(
                 facts.answers.conversions.insert(model, converted);
             }
             Err(Stop::Ask(Question::AfterSave)) => {
-                // The save changes the files, so every other answer is out of date.
+                // The decision wants a count after the database's next periodic save. That save changes
+                // the files, so every other answer is discarded.
                 let mut after_save = std::mem::take(&mut facts.answers.after_save);
                 after_save.push(host.count(Sampling::AfterSave).await);
                 facts.answers = Answers {
@@ -59,8 +62,9 @@ pub(super) async fn answer(
     }
 }
 
-/// Runs a trial, and repeats it if it was interrupted or `torn`: the running database changed some files
-/// while they were copied. The last attempt is returned as it is.
+/// Runs a trial, and repeats it if it is inconclusive: it failed, got no response, or is *torn*, which
+/// means that the running database changed files while they were copied. The result of the last attempt
+/// is returned even if it is inconclusive.
 pub(super) async fn run_trial(
     host: &mut impl DataHost,
     task: &DataTask,
@@ -76,7 +80,8 @@ pub(super) async fn run_trial(
     host.trial(task, trial).await
 }
 
-/// Exports a model (a kind of data) in a form that every version reads, into a copy with an unused ID.
+/// Exports a model (a kind of data) in a form that every version of the database reads, so that an
+/// older binary can keep it. The export is saved as a new copy of the data.
 ///
 /// The live database is exported if it could be counted. Otherwise the binary that wrote the files is
 /// started on a scratch copy of them.

@@ -1,9 +1,10 @@
 //! Lets a node serve although its data could not be counted after a restart.
 //!
-//! Clients are shut out until the `verify` step has compared the data. If the count keeps failing, for
-//! example because the database refuses the daemon's login, that would be an outage without end. `verify`
-//! therefore calls `end_unchecked` after each failure. It ends the restart if keeping clients out protects
-//! nothing, and reports that the data was not checked.
+//! Clients are shut out until the `verify` step has compared the record counts from before and after
+//! the restart. If the count keeps failing, for example because the database refuses the daemon's
+//! login, that outage would never end. `verify` therefore calls `end_unchecked` after each failure. If
+//! keeping clients out protects no data, that method ends the restart and reports that the data was not
+//! checked.
 
 use aegis_updates_model::data::{Amount, DataError, Finding, Objection};
 
@@ -17,7 +18,8 @@ impl<H: DataHost> Step<'_, H> {
     /// Ends the restart despite `objection`, the failure of `verify`, and returns the notes for the
     /// operator. Returns `None` if the node must stay out of rotation for now.
     ///
-    /// No copy of the data is deleted, and secrets that still await their import stay exported.
+    /// No copy of the data is deleted. If the host has exported secrets that the new process has not
+    /// imported yet, it keeps that export.
     pub(super) async fn end_unchecked(
         &mut self,
         objection: &Objection,
@@ -26,15 +28,19 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(None);
         };
         let binary = restart.last_binary();
-        // Client writes could make a loss permanent, or stand in the way of a rollback.
+        // Clients stay out if their writes could make a known loss permanent, or would prevent a
+        // rollback.
         if restart.reason_to_shut_out(binary).is_some() {
             return Ok(None);
         }
         let now_ms = self.host.unix_ms();
         let task = restart.task();
-        // The last verified binary runs again, on the files as it left them.
+        // The safest case: a rollback has restarted the last verified binary, on the files as it left
+        // them.
         let is_back_on_own_files = task.is_rollback && restart.has_own_files(binary);
-        // Any other start must first fail the node, so that the plan does not continue on unchecked data.
+        // In any other case, wait until the node's update has failed and no further attempt is in
+        // progress (`has_given_up`). The plan would otherwise take the unchecked restart for a success,
+        // and continue.
         if !is_back_on_own_files && !self.host.has_given_up() {
             return Ok(None);
         }
@@ -47,7 +53,8 @@ impl<H: DataHost> Step<'_, H> {
             // The database has refused the count, and would refuse it again.
             0
         };
-        // Any other rollback may have lost records unnoticed, so the copy from before the restart is kept.
+        // A rollback to another binary or onto changed files may have lost records unnoticed, so keep
+        // the copy from before the restart (the origin's copy).
         let copy_to_keep = match task.is_rollback && !is_back_on_own_files {
             true => restart.origin().copy.clone(),
             false => None,
@@ -57,6 +64,7 @@ impl<H: DataHost> Step<'_, H> {
             self.store().await?;
             return Ok(None);
         }
+        // The restart ends only if its binary is still running.
         if self.host.observe_process().await? != Process::Running(binary) {
             return Ok(None);
         }

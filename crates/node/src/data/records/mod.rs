@@ -1,8 +1,21 @@
-//! The state that the data checks keep across daemon restarts. Apart from the `Carry`, only the methods
-//! of `Records` change it. A change is durable once the caller has stored the records.
+//! Defines `Records`, the state that the data checks keep across daemon restarts. The checks keep a
+//! restart of the database from losing data. Apart from the `Carry`, only the methods of `Records`
+//! change this state. A change is durable once the caller has stored it.
 //!
-//! After a crash at any point, `delays_start_of` keeps a binary off half-restored files, and `needs`
-//! keeps the copies from being deleted.
+//! | Term | Meaning |
+//! |---|---|
+//! | Model | A kind of data, such as `sql`. A model *in memory* is assumed to end with the process |
+//! | Reading | The record counts that one binary reported, by model |
+//! | Verified | The data has passed the comparison of the readings before and after its last restart |
+//! | Task, target | An update, restart or rollback, and the binary that it starts |
+//! | Writer | The binary that wrote the verified files |
+//! | Copy | A saved state of the data directory |
+//! | Trial, rehearsal | A run of binaries on a scratch copy, and the trials before a task stops the node |
+//! | Carry | The record of the secrets that are exported before a stop and imported after the start |
+//! | Ledger | The host's own durable state, from which losses are reported to the cluster |
+//!
+//! After a crash at any point, `delays_start_of` keeps a binary from starting on half-restored files,
+//! and `needs` (in `retention`) keeps the copies that the restart needs from being deleted.
 
 mod crash_watch;
 mod outbox;
@@ -41,48 +54,55 @@ use aegis_updates_model::data::{
 pub struct Records {
     /// The database has no routes that count its data, so its restarts are not checked.
     is_uncountable: bool,
-    /// The binary that was last seen on verified data.
+    /// The binary that last ran on verified data.
     writer: Option<Digest>,
     /// The newest reading of verified data.
     last_reading: Option<Reading>,
-    /// The binary that was last rehearsed, and the models in memory that it kept.
+    /// The binary that was last rehearsed, and its *survivors*: the models in memory that it still had
+    /// after its start in the trial.
     rehearsed: Option<(Digest, BTreeSet<String>)>,
     /// The target and the writer of the last rehearsed rollback, and what that target can read.
     readable: Option<([Digest; 2], Reading)>,
-    /// What earlier trials and starts showed about the files that no model explains.
+    /// What earlier trials and starts showed about the files that belong to no known model.
     file_history: History,
+    /// The restart in progress, until its data is verified.
     restart: Option<Restart>,
     /// The export of what the database holds only in memory.
     carry: Carry,
-    /// The last plan accepted that this host misses replicated writes. So does its automatic rollback.
+    /// The last plan accepted that this host misses replicated writes. The consent also covers that
+    /// plan's automatic rollback.
     may_miss_writes: bool,
     /// Why the last rollback was refused.
     refused_rollback: Option<Objection>,
-    /// The losses that may not have reached the ledger yet. Each comparison reports them again.
+    /// The losses that may not have reached the ledger yet. Each verification reports them again, until
+    /// `confirm_reported` is called.
     unreported: Vec<Finding>,
     /// The number of the newest copy. Numbers are never reused.
     last_copy: u64,
     /// The copies that are kept because they may hold records that the node lacks.
     retained: Retained,
-    /// The copy from before the latest update. It is not forgotten when it expires.
+    /// The copy from before the latest update. The ID stays here even after that copy has expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     update_copy: Option<CopyId>,
     /// For how long the daemon has run since each copy began to age. See `Records::add_age`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     copy_ages_ms: BTreeMap<CopyId, u64>,
-    /// The current run, and what it last held.
+    /// The current database process and its last counts, against which the data is checked after a
+    /// crash.
     #[serde(skip_serializing_if = "Option::is_none")]
     crash_watch: Option<CrashWatch>,
-    /// The SQL tables that were level with the peers', unless a plan watches the node.
+    /// The SQL tables that had as many rows as on the peers at the last check. `None` while a plan
+    /// watches the node for missed writes instead.
     #[serde(skip_serializing_if = "Option::is_none")]
     level_tables: Option<LevelTables>,
-    /// The gaps that the last outage outside a plan has left.
+    /// By how many rows each SQL table differed from the peers' after the last outage outside a plan.
     #[serde(skip_serializing_if = "TableGaps::is_empty")]
     table_gaps: TableGaps,
-    /// The copies that precede a crash, each with the time of the latest one.
+    /// The copies that are kept because the database crashed after they were made, each with the time
+    /// of the latest such crash.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     crash_times: BTreeMap<CopyId, u64>,
-    /// See `DataStatus::restorable`.
+    /// For each model that a crash has damaged, the copy that holds its earlier records.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     restorable: BTreeMap<String, CopyId>,
     /// What is known about a binary that was installed outside a plan.
@@ -132,11 +152,14 @@ impl Records {
         self.unreported.as_slice()
     }
 
+    /// Whether the restart in progress has started a binary, whose data is not verified yet.
     pub const fn has_started(&self) -> bool {
         matches!(self.restart, Some(Restart::Started(..)))
     }
 
-    /// Whether the pending start is a rollback of the last verified binary to its own files.
+    /// Whether the pending start rolls the last verified binary back to the files that it wrote itself.
+    /// If such a start fails, the host may *step aside*: retry it without the firewall rules that shut
+    /// clients out.
     pub fn may_step_aside(&self) -> bool {
         self.restart().is_some_and(|it| {
             let start = it.attempts().pending.as_ref().map(|pending| &pending.start);
@@ -144,7 +167,8 @@ impl Records {
         })
     }
 
-    /// Whether that rollback has prepared the files, so that only the start is left.
+    /// Whether `binary` is the last verified one, and the files are already as it left them, so that it
+    /// can start without a copy or a restore.
     pub fn can_start_on_own_files(&self, binary: Digest) -> bool {
         self.restart()
             .is_some_and(|it| it.attempts().pending.is_none() && it.has_own_files(binary))
@@ -165,8 +189,9 @@ impl Records {
         !self.is_uncountable && self.writer.is_some()
     }
 
-    /// Whether the checks are off if the verified binary has no count routes. A database that was counted
-    /// must not escape them by losing its routes, so its rehearsal fails instead.
+    /// Whether restarts may go unchecked if the verified binary has no API routes that count its data.
+    /// That is allowed only for a database that has no stored counts. One that was counted before must
+    /// not escape the checks by losing its routes, so its rehearsal fails instead.
     ///
     /// If the routes were removed on purpose, one plan with `--skip-rehearsal` ends the refusals:
     /// its `verify` counts nothing, and so clears `last_reading`.
@@ -182,12 +207,14 @@ impl Records {
         (*rehearsed == binary).then_some(survivors)
     }
 
-    /// Returns what `target` can read, if the last rehearsal was that of this rollback.
+    /// Returns what `target` can read of the files of `writer`, if the last rehearsal was of a rollback
+    /// between these two binaries.
     pub(crate) fn readable(&self, target: Digest, writer: Digest) -> Option<&Reading> {
         let (binaries, reading) = self.readable.as_ref()?;
         (*binaries == [target, writer]).then_some(reading)
     }
 
+    /// Returns what `status` shows about the data, including the options that a refused rollback needs.
     pub fn status(&self) -> DataStatus {
         let mut status = DataStatus {
             restorable: self.restorable.clone(),
@@ -227,13 +254,15 @@ impl Records {
     fn empties_model(&self, loss: &Loss) -> bool {
         match loss.amount {
             Amount::Records { missing, total, .. } => missing > 0 && missing == total,
-            // Only an earlier export can keep the secrets of a process that does not respond.
+            // The process does not respond, so its secrets (the `vault` model) cannot be exported now.
+            // All of them are lost unless an earlier export has some.
             Amount::Uncounted => loss.model == "vault" && self.carry.export().secrets == 0,
             _ => false,
         }
     }
 
-    /// Gives access to the carry, which an export at shutdown also changes without any `Records`.
+    /// Returns the carry for direct changes. It has its own transitions, because the export at a
+    /// shutdown updates it in a separate process, without `Records`.
     pub const fn carry_mut(&mut self) -> &mut Carry {
         &mut self.carry
     }
@@ -242,9 +271,12 @@ impl Records {
         self.is_uncountable = !is_countable && self.may_go_unchecked();
     }
 
-    /// Records the binary that wrote the files and its count, unless that binary is unverified.
+    /// Records the binary that wrote the files, and its reading. Does nothing while a started binary is
+    /// unverified.
     pub fn record_writer(&mut self, writer: Digest, reading: Option<&Reading>) {
         if !self.has_started() {
+            // The writer may have been installed outside a plan. These two calls keep track of the
+            // files that such a binary cannot read. See `replacement`.
             self.keep_reader(writer);
             if let Some(reading) = reading {
                 self.review_unread(writer, reading);
@@ -254,7 +286,9 @@ impl Records {
         }
     }
 
-    /// Records that the models in memory have ended with their process.
+    /// Records that these models in memory were lost when their process exited. Those whose loss no
+    /// operator has accepted are reported. All of them leave the last reading, so that no later check
+    /// expects them.
     pub(crate) fn record_memory_loss(
         &mut self,
         models: BTreeSet<String>,
@@ -284,30 +318,37 @@ impl Records {
         }
     }
 
+    /// Records the files that a new release wrote before any client reached it. A rollback may discard
+    /// them.
     pub(crate) fn record_baseline(&mut self, baseline: Baseline) {
         self.file_history.add_baseline(baseline);
     }
 
+    /// Records what the target of a passed rehearsal can read, and forgets an outdated refusal of a
+    /// rollback.
     pub(crate) fn record_passed_rehearsal(
         &mut self,
         task: &DataTask,
         writer: Digest,
         start: Start,
     ) {
-        // The refusal concerned an earlier plan, and must not add its flags to the advice for this one.
+        // A new update is beginning. A stored refusal concerns an earlier plan's rollback, so `status`
+        // must no longer suggest the options that it needed.
         if !task.is_rollback && !task.policy.rehearse_only && task.target != writer {
             self.refused_rollback = None;
         }
         self.readable = start.readable.map(|it| ([task.target, writer], it));
     }
 
-    /// Records why a rollback was refused, for `status`. The refusal of any other task clears that.
+    /// Records why a rollback was refused, for `status`. If the refused task is no rollback, this
+    /// clears the stored refusal.
     pub(crate) fn record_refusal(&mut self, task: &DataTask, objection: &Objection) {
         self.refused_rollback = task.is_rollback.then(|| objection.clone());
     }
 
-    /// Forgets the refusal of a rollback, unless the task only starts the `current` binary again after
-    /// it. `status` must then still print the consent that the rollback needs.
+    /// Forgets the refusal of a rollback when a task begins or ends its restart. The exception is the
+    /// *fallback*, in which the host restarts the `current` binary because the rollback was refused.
+    /// `status` must then still show the consent that the rollback needs.
     fn clear_refusal(&mut self, task: &DataTask, current: Digest) {
         // Only a task that the host made without a plan has the default generation.
         let is_fallback = task.policy.recovery
@@ -318,8 +359,9 @@ impl Records {
         }
     }
 
-    /// Forgets the refusal of a rollback once an operator requests another task. A database without
-    /// counts needs this, because it begins no attempt.
+    /// Forgets the refusal of a rollback once an operator requests another task. A database that cannot
+    /// be counted needs this, because its tasks begin no checked restart, which would call
+    /// `clear_refusal`.
     pub(crate) fn supersede_refusal(&mut self, task: &DataTask) {
         self.refused_rollback.take_if(|_| !task.policy.recovery);
     }

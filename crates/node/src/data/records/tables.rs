@@ -1,4 +1,10 @@
-//! The record of which SQL tables were level with the peers' before an outage outside a plan (R31).
+//! Stores how this node's SQL tables compare with its peers', to detect the replicated writes that the
+//! node misses during an outage outside a plan.
+//!
+//! Between plans, the host regularly compares each table's row count with the peers'. A table is
+//! *level* if every node has the same count. If a table was level before an outage and differs
+//! afterwards, the node has missed writes, and the difference in rows is a *gap*. A *run* is the life
+//! of one database process.
 
 use std::collections::BTreeSet;
 
@@ -9,18 +15,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{CrashWatch, Records};
 
-/// The result of the last comparison. A table that it does not name existed on no node, so it was level too.
+/// The result of the last comparison with the peers. A table that is in neither `rows` nor `differing`
+/// existed on no node, so it counts as level with zero rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LevelTables {
-    /// The run that was compared. Any other run has followed an outage.
+    /// The run during which the tables were compared. If another run is current, there was an outage
+    /// since.
     pub run: Run,
-    /// The tables that had the same number of rows on every node.
+    /// The row count of each level table.
     pub rows: Items,
+    /// The tables that were not level.
     pub differing: BTreeSet<String>,
 }
 
 impl LevelTables {
-    /// Returns the rows that a table had, unless it differed.
+    /// Returns the table's row count if it was level, or else `None`.
     pub(crate) fn rows_of(&self, table: &str) -> Option<u64> {
         let rows = self.rows.get(table).copied().unwrap_or(0);
         (!self.differing.contains(table)).then_some(rows)
@@ -36,7 +45,8 @@ impl Records {
         self.level_tables = level;
     }
 
-    /// Puts the loss behind these gaps in the outbox.
+    /// If there are gaps, stores them for `status`, and queues a report of the missed writes in the
+    /// outbox.
     pub(crate) fn record_table_gaps(&mut self, gaps: TableGaps) {
         if !gaps.is_empty() {
             self.outbox
@@ -45,8 +55,11 @@ impl Records {
         }
     }
 
-    /// Leaves the outages from now on to a plan's watch, so that none is reported twice. If the run that
-    /// was last compared has already exited, its comparison stays due.
+    /// Discards the stored gaps and the last comparison when a plan begins to watch this node. The plan
+    /// reports outages itself, so they would otherwise be reported twice.
+    ///
+    /// The comparison is kept if it was not made during the run that `crash_watch` now follows. An
+    /// outage then preceded the plan, and still has to be checked for gaps.
     pub fn leave_outages_to_plan(&mut self) {
         self.table_gaps = TableGaps::default();
         if let Some(followed) = self.crash_watch().and_then(CrashWatch::run) {

@@ -1,9 +1,18 @@
 //! Works out what a restarted database should hold, and which losses do not keep it out of rotation.
-//! `Check::compare` passes both to `judge`.
+//! `Check::compare` then judges the database's actual record counts against both.
 //!
-//! Records are counted by *model* (kind of data). A model that was restored should hold what its copy held.
-//! Any other should hold what the *origin* did: the last verified binary, before its stop. A *fence* is an
-//! unbroken period in which clients are shut out. Without one, a client may explain a lower count.
+//! Records are counted by *model* (a kind of data). A model that was restored from a *copy* of the data
+//! directory should hold what that copy held. Any other model should hold what the *origin* did: the
+//! last verified binary, before its stop. A restart can have several *attempts*, such as an update and
+//! its rollback.
+//!
+//! A *fence* is an unbroken period in which clients are shut out. Each expected count has a `Basis`:
+//!
+//! | Basis | Since the count | A lower count |
+//! |---|---|---|
+//! | `Exact` | Clients were shut out throughout | Is a loss |
+//! | `Drained` | The node was out of rotation, but reachable | May be a direct client's deletion |
+//! | `Old` | The node has served | Means nothing |
 
 use std::collections::BTreeSet;
 
@@ -18,8 +27,9 @@ use crate::data::records::Restart;
 impl<H: DataHost> Check<'_, H> {
     /// Returns what the database should hold, in parts that each cover some models.
     ///
-    /// `before` is the origin's count, if there is one. `is_live_count` is false if the restarted process
-    /// itself could not be counted. Call this after that count, so that the current fence covers it.
+    /// `before` is the origin's count, if there is one. `is_live_count` is false if the restarted
+    /// process could not be counted, so that its files were counted instead. Call this only after
+    /// counting the restarted database, because it checks that the fence has lasted until now.
     pub(super) fn expected(
         &mut self,
         before: Option<&Counted>,
@@ -28,7 +38,8 @@ impl<H: DataHost> Check<'_, H> {
         let fence = self.host.fence();
         let mut parts = self.expected_of_restores(fence.as_ref());
         parts.extend(self.expected_of_origin(before, fence.as_ref()));
-        // A count of the files does not see the secrets that were imported into the live process.
+        // The host imports the exported secrets into the live process's memory. A count of the files
+        // cannot see them, so it is not expected to have the models that exist only in memory.
         if !is_live_count && self.records.carry().export().secrets > 0 {
             let in_memory = self.host.layout().in_memory;
             for part in &mut parts {
@@ -44,7 +55,7 @@ impl<H: DataHost> Check<'_, H> {
         // If several attempts have restored a model, only the newest restore counts.
         let mut restored_later = BTreeSet::new();
         for restore in self.restart.restores().iter().rev() {
-            // A restore of all files returns to the origin.
+            // A restore of all files returns to the origin, which `expected_of_origin` covers.
             let Some(models) = &restore.models else {
                 continue;
             };
@@ -66,8 +77,9 @@ impl<H: DataHost> Check<'_, H> {
     fn expected_of_origin(&self, before: Option<&Counted>, fence: Option<&Fence>) -> Vec<Expected> {
         let restart = self.restart;
         let origin = restart.origin();
-        // A request that outlasted the count may have deleted records. An irreversible update has no copy
-        // that could show whether it did.
+        // A client's request that was still running at the origin's count may have deleted records
+        // afterwards. The origin's copy would show that, but an irreversible update makes none, so its
+        // basis is `Drained`.
         let lacks_copy = restart.task().is_irreversible && origin.copy.is_none();
         let (reading, basis) = match (before, self.records.last_reading()) {
             (Some((reading, _)), _) if reading.has_running_request && lacks_copy => {
@@ -79,7 +91,8 @@ impl<H: DataHost> Check<'_, H> {
         };
         let restored = restored_models(restart);
         let restorable = self.host.layout().restorable;
-        // A model without files of its own is stored among the `other-files`.
+        // `restorable` has the models whose files are known. Any other model is restored together with
+        // `OTHER_FILES`, the files that belong to no known model.
         let is_restored = |model: &str| {
             restored.contains(model)
                 || (restored.contains(OTHER_FILES) && !restorable.contains(model))
@@ -90,8 +103,9 @@ impl<H: DataHost> Check<'_, H> {
             source: origin.copy.clone().map(|(copy, _)| (copy, origin.binary)),
             control: None,
         };
-        // An earlier attempt lacked records of the suspect models, so no client is assumed to have deleted
-        // those. This keeps a retry from passing with the same loss.
+        // A model is *suspect* if an earlier attempt lost some of its records. A lower count in such a
+        // model is never attributed to a client, because a retry could otherwise pass with the same
+        // loss.
         let strict_basis = match basis {
             Basis::Exact | Basis::Drained => Basis::Exact,
             Basis::Old => Basis::Old,
@@ -121,10 +135,12 @@ impl<H: DataHost> Check<'_, H> {
         if layout.storage == Storage::Memory {
             models.extend(layout.restorable);
         }
-        // This binary kept the survivors when it was tried on a copy, so it must keep them here too.
+        // The *survivors* are the models in memory that this binary still had after a trial restart on
+        // a copy. It is expected to keep them in the real restart too.
         if let Some(survivors) = self.records.survivors(self.binary) {
             models.retain(|model| !survivors.contains(model));
         }
+        // The origin failed to write its `unsaved` models to their files.
         if let Some((reading, _)) = before {
             models.extend(reading.unsaved.iter().cloned());
         }
@@ -138,12 +154,14 @@ impl<H: DataHost> Check<'_, H> {
         let mut accepted = restart
             .policy_for(self.binary)
             .accepted(&layout.in_other_files);
-        // The earlier counts include the records of a write-ahead log that the operator agreed to discard,
-        // and those can belong to any model.
+        // The files of no known model may include a write-ahead log. If the operator agreed to discard
+        // them, any model may lose records, because the earlier counts included the records in that
+        // log.
         if accepted.contains(OTHER_FILES) && may_discard_log(restart) {
             accepted.extend(layout.restorable);
         }
-        // A restored model must be complete. The consent covered only the changes since its copy.
+        // A restored model must have every record of its copy. The operator accepted only the loss of
+        // the changes since that copy.
         if restart.task().is_rollback || restart.task().policy.restore_copy.is_some() {
             accepted = &accepted - &restored_models(restart);
         }
@@ -151,7 +169,8 @@ impl<H: DataHost> Check<'_, H> {
     }
 }
 
-/// Returns how strictly a count that was taken under the fence `then` applies `now`.
+/// Returns the basis of a count that was taken during the fence `then`, if the current fence is `now`.
+/// The count is exact only if clients were shut out for the whole time in between.
 fn basis_between(then: Option<&Fence>, now: Option<&Fence>) -> Basis {
     match is_same_hold(then, now) {
         true => Basis::Exact,
@@ -167,8 +186,9 @@ fn restored_models(restart: &Restart) -> BTreeSet<String> {
     lists.flatten().cloned().collect()
 }
 
-/// Whether a restore has replaced files of no known model, which it lists with `PATH_PREFIX`. A restore from
-/// the origin's own copy does not count, because it discards nothing that the origin counted.
+/// Whether a restore may have discarded a write-ahead log: it replaced files of no known model, whose
+/// names it lists with `PATH_PREFIX`. A restore from the origin's own copy does not count, because it
+/// discards nothing that the origin counted.
 fn may_discard_log(restart: &Restart) -> bool {
     let own_copy = restart.origin().copy.as_ref().map(|(copy, _)| copy);
     restart.restores().iter().any(|restore| {
