@@ -18,16 +18,19 @@
 //!
 //! | Area | Modules |
 //! |---|---|
-//! | Main loop | `agent`, `cluster_link`, `executor` |
-//! | Binaries | `shared_binary` |
-//! | Processes | `supervisor` |
-//! | Health and traffic | `availability` |
-//! | Data | `protection`, `forecast`, and the root `helper` |
-//! | Upgrades of aegis-updates | `migration` |
+//! | The main loop, its link to the cluster, and its actions | `agent`, `cluster_link`, `executor` |
+//! | A database binary that several nodes on one host run | `shared_binary` |
+//! | The built-in process manager | `supervisor` |
+//! | Health checks, and readiness for load balancers | `availability` |
+//! | The checks and copies that keep the data across a restart | `protection` |
+//! | What a restart would lose or refuse, for a plan's preview | `forecast` |
+//! | Jobs that need root outside the daemon's sandbox | `helper` |
+//! | Conversion of the host's files after an upgrade of aegis-updates | `migration` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
 
-// Without `testing`, the items that only it exports are unreachable.
+// Some `pub` items are exported only by the `testing` module below. Without that feature, this lint
+// would report them, so it is enabled only with the feature.
 #![cfg_attr(feature = "testing", warn(unreachable_pub))]
 
 mod agent;
@@ -69,7 +72,8 @@ pub use self::protection::{
     Protector, Site, Standby, find_obstacle as find_fence_obstacle, stored_losses,
 };
 
-/// The secrets that are carried across a restart.
+/// The export of the database's secrets before a restart, which would erase them, and their import
+/// afterwards.
 pub mod secrets {
     pub use crate::protection::secrets::names::describe_lost;
     pub use crate::protection::secrets::stop_export::{

@@ -1,8 +1,9 @@
 //! Chooses the binary that the built-in supervisor starts after a crash or a reboot.
 //!
-//! The installed file may have been replaced or deleted by hand. Such a start has no data checks, and
-//! another binary may be unable to read the data. The supervisor therefore starts only a binary that it
-//! knows, and falls back only to the one that last opened the data.
+//! An automatic start has no data checks. If the installed file was replaced by hand, the new binary
+//! may be unable to read the data. The supervisor therefore starts the installed file only if it knows
+//! that binary. If the file is unknown or missing, the supervisor falls back to its saved copy of the
+//! binary that last opened the data.
 
 use aegis_updates_model::base::digest::Digest;
 
@@ -18,11 +19,13 @@ pub enum Choice {
 
 /// Chooses the binary to start.
 ///
-/// - `installed` is the digest of the file at the install path, if that can be read.
-/// - `is_locked`: the daemon has blocked starts, because it is copying or restoring the data.
-/// - `allowed` are the binaries that the daemon lets start, with the one that last ran first.
-/// - `last_started` is the supervisor's own record, which survives a reset of the daemon's state. It is
-///   `None` for a database that was started by hand.
+/// - `installed` is the digest of the file at the install path, or `None` if that file cannot be read.
+/// - `is_locked` means that the daemon has set the start lock, because it is copying or restoring the
+///   data.
+/// - `allowed` lists the binaries that the daemon permits. Its first entry is the binary that ran most
+///   recently.
+/// - `last_started` is the supervisor's own record of the binary that it started last. That record
+///   survives a reset of the daemon's state. It is `None` for a database that was started by hand.
 pub fn choose(
     installed: Option<Digest>,
     is_locked: bool,
@@ -32,7 +35,8 @@ pub fn choose(
     if installed.is_some_and(|it| allowed.contains(&it) || last_started == Some(it)) {
         return Choice::Installed;
     }
-    // The lock guards the install path. A saved copy would bypass it, and start on partly restored files.
+    // The start lock works by making the installed file non-executable, so it needs no check above. A
+    // saved binary would bypass the lock, and could start on partly restored data.
     if is_locked {
         return Choice::Wait;
     }

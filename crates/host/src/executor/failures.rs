@@ -11,6 +11,7 @@ use aegis_updates_node::host_machine::{Failure, FailureKind};
 /// Converts an error in downloading, checking or installing a binary.
 pub(crate) fn binary_failure(error: BinaryError) -> Failure {
     let kind = match error.class() {
+        // The leader's permit for the swap is a short lease, and it ran out before the swap.
         _ if matches!(error, BinaryError::PermitExpired) => FailureKind::LeaseExpired,
         Class::DiskFull => FailureKind::DiskFull,
         _ if error.is_worth_a_retry() => FailureKind::Transient,
@@ -47,8 +48,9 @@ pub(crate) fn process_failure(error: ManagerError) -> Failure {
         | ManagerError::StartFailed { .. } => FailureKind::Transient,
     };
     Failure {
-        // `is_own` means that the release is not at fault. Only a failed start can be blamed on it.
-        // Every other error concerns the old process, the process manager or the host.
+        // A failure with `is_own` is blamed on this host and not on the release. Only a failed start
+        // can be the release's fault. Every other error concerns the old process, the process manager
+        // or the host.
         is_own: !matches!(error, ManagerError::StartFailed { .. }),
         ..Failure::new(kind, with_source(&error))
     }

@@ -1,10 +1,12 @@
 //! Distributes binaries between cluster members, so that only one host downloads a release from its
 //! origin.
 //!
-//! The nodes form a binary tree. The root downloads from the origin, and every other host streams
-//! the file from its parent while it is still arriving there. Each receiver verifies the digest, so
-//! a member is trusted no more than an origin. This file has both the fetching and the serving
-//! side.
+//! The *origin* is the URL at which the release is published. The nodes form a tree. The root downloads
+//! from the origin, and every other host streams the file from its parent while the parent is still
+//! receiving it. A host requests the file in *pieces*, each a range of bytes. Each receiver verifies
+//! the digest, so a member is trusted no more than an origin.
+//!
+//! `fetch` is the receiving side, and `serve_piece` is the serving side.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,10 +30,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster_link::{ClusterLink, Piece};
 
-/// Lets a log filter for `binary` select these events, along with those of the other downloads.
+/// The log target names the module that performs all other downloads, so that one log filter selects
+/// the events of both modules.
 const LOG_TARGET: &str = "aegis_updates_host_release::binary::fetch::peer_fetch";
 
-/// Maximum size of one piece. Encrypting it must not delay a Raft heartbeat.
+/// The maximum size of one piece. It is small, so that encrypting a piece for TLS does not delay a Raft
+/// heartbeat.
 const PIECE_MAX: usize = 256 << 10;
 /// How long a request waits for more bytes to arrive before it gets an empty piece.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -56,7 +60,8 @@ pub enum FetchTarget {
 }
 
 impl FetchTarget {
-    /// Selects `archive` if the release is unpacked as a whole, and the binary otherwise.
+    /// Selects the file to fetch. `program` is the binary's digest, and `archive` is set only for a
+    /// multi-file release.
     pub(crate) const fn select(program: Digest, archive: Option<Digest>) -> Self {
         match archive {
             Some(archive) => Self::Archive(archive),
@@ -71,8 +76,9 @@ impl FetchTarget {
     }
 }
 
-/// This process's active downloads, by destination path. A `.part` file alone does not show whether
-/// more bytes will arrive, because a crash may have left it behind.
+/// This process's active downloads, by destination path. A download writes to a `.part` file until it
+/// is complete. That file alone does not show whether more bytes will arrive, because a crash may have
+/// left it behind.
 static ACTIVE_DOWNLOADS: Mutex<BTreeMap<PathBuf, FetchTarget>> = Mutex::new(BTreeMap::new());
 
 /// Registers a download as active until it is dropped.
@@ -109,8 +115,8 @@ pub async fn fetch(
     let _guard = DownloadGuard::register(directory, target);
     let expected = target.digest();
     let end = Instant::now() + limits.deadline;
-    // Give a member only part of the remaining time, so that a deliberately slow one leaves time
-    // for the next source.
+    // Give a member only part of the remaining time, so that a slow or malicious member leaves time for
+    // the next source.
     let share_of_limits = |divisor: u32| Limits {
         deadline: end.saturating_duration_since(Instant::now()) / divisor,
         ..limits.clone()
@@ -131,8 +137,8 @@ pub async fn fetch(
             result => return result,
         }
     }
-    // Prefer a copy in the cluster. It saves a download, and this host may be unable to reach the
-    // origin.
+    // The tree has not delivered the file. Any other member is still better than the origin, which this
+    // host may be unable to reach.
     if let Some(downloaded) =
         fetch_from_any_member(link, &excluded, directory, expected, &share_of_limits(2)).await?
     {
@@ -153,8 +159,8 @@ pub async fn fetch(
     })
 }
 
-/// Fetches a previous binary from any member that has it. A rebuilt host has no backups of its own
-/// to roll back to.
+/// Fetches the binary that a rollback needs from any member that has it. A host that was rebuilt after
+/// the update has no saved copy of that binary.
 pub(crate) async fn fetch_previous_binary(
     link: &dyn ClusterLink,
     directory: &Path,
@@ -221,8 +227,11 @@ fn is_local_error(error: &BinaryError) -> bool {
     )
 }
 
-/// Serves a piece of the file with this digest, starting at `offset`. Downloads go to the first of
-/// `directories`. Returns `None` if the file is neither present nor being downloaded.
+/// Serves a piece of the file with this digest, starting at `offset`. Returns `None` if the file is
+/// neither present nor being downloaded.
+///
+/// `directories` are the directory of downloads and the directory of saved previous binaries, in that
+/// order. Only the first can hold an incomplete file.
 pub async fn serve_piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
     let complete = directories.map(|directory| directory.join(digest.to_string()));
     let part = files::sibling_path(&complete[0], ".", ".part");
@@ -280,8 +289,8 @@ struct MemberSource<'a> {
 }
 
 impl MemberSource<'_> {
-    /// Requests a piece. The first one is retried, because the member may learn of the plan
-    /// slightly later than this host.
+    /// Requests the piece at `offset`. A request for the first piece is retried, because the member may
+    /// learn of the plan, and start its own download, slightly later than this host.
     async fn request_piece(&self, offset: u64) -> Result<Piece, BinaryError> {
         let end = Instant::now() + FIRST_PIECE_TIMEOUT;
         loop {
@@ -311,6 +320,8 @@ impl ArtifactSource for MemberSource<'_> {
         self.name.as_str()
     }
 
+    /// Passes the file's pieces to `transfer`, which writes them to disk and enforces the limits on
+    /// size and speed.
     fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), BinaryError>> {
         Box::pin(async move {
             let mut offset = 0;
@@ -329,9 +340,9 @@ impl ArtifactSource for MemberSource<'_> {
     }
 }
 
-/// Returns the parent of `node` in the distribution tree, or `None` if it must download from
-/// the origin. Each node has at most two children, so a host normally sends the file at most twice,
-/// whatever the cluster's size.
+/// Returns the parent of `node` in the distribution tree, or `None` if `node` must download from the
+/// origin. `nodes` lists the tree level by level, starting at the root. Each node has at most two
+/// children, so a host normally sends the file at most twice, whatever the cluster's size.
 pub fn tree_parent<'a>(nodes: &[&'a NodeName], node: &NodeName) -> Option<&'a NodeName> {
     let position = nodes.iter().position(|name| *name == node)?;
     let parent = position.checked_sub(1)? / 2;

@@ -1,8 +1,15 @@
 //! Actions that stop and start the database's process through its process manager.
 //!
-//! A stop first makes sure that whatever the manager starts next is safe: the start lock, the settings
-//! and the shared binary are in place before the signal. A start lifts the lock last, for the same
-//! reason. `hang` ends a stop that a hung database ignores.
+//! A process manager may start the database again as soon as it exits. `stop` therefore prepares that
+//! next start before it sends the signal. These terms describe the preparations:
+//!
+//! - The *start lock* removes the installed binary's execute permission, so that nothing can start it
+//!   while the data is copied or restored. `start` lifts the lock after all its other preparations.
+//! - The *shared file* is a binary from which several nodes on this host were started. Plans update a
+//!   *private copy* for each node instead. Only such a node has a `follower`, which keeps the shared
+//!   file from being older than the node's data needs.
+//! - The *fence* is the set of firewall rules that keep clients from the database during a restart. It
+//!   belongs to the `protector`, which is `None` if the data checks are disabled.
 
 use std::time::Duration;
 
@@ -26,8 +33,11 @@ use super::hang::Killed;
 const HEALTH_TIMEOUT: Millis = Millis::seconds(2);
 
 impl Executor {
-    /// Stops the database. The process manager must not restart it if `stays_down` is set or its
-    /// data must be restored first.
+    /// Prepares the next start, and stops the database. If the database hangs and has to be killed, the
+    /// output contains a note for the operator.
+    ///
+    /// The process manager is kept from restarting the database if `stays_down` is set, or if a whole
+    /// copy of the data must be restored first.
     pub(super) async fn stop(
         &self,
         time_limit: Millis,
@@ -41,6 +51,8 @@ impl Executor {
             self.expect_automatic_start().await;
         }
         self.forget_refused_stop(stays_down).await;
+        // This exit is planned, so it must neither count as a crash nor delay the next start as a crash
+        // would.
         self.crashes.begin_restart();
         self.release_restart_guard().await;
         // The unit's own `ExecStop=` may have to reach the database through the fence.
@@ -54,6 +66,9 @@ impl Executor {
         let killed = match stopped {
             Ok(killed) => killed,
             Err(error) => {
+                // `release_restart_guard` has deleted the record that this database leads its
+                // replication group. The database may still be running, so make the next probe write
+                // that record again.
                 self.role_recorder.invalidate().await;
                 return Err(self.describe_failed_stop(error).await);
             }
@@ -67,7 +82,9 @@ impl Executor {
         }))
     }
 
-    /// Raises the shared binary if the manager may start the installed one as soon as this process exits.
+    /// Updates the shared file before the stop, unless the start lock is set. Without the lock, the
+    /// manager may start the installed binary as soon as the old process exits. The shared file must
+    /// not be older than a binary that has opened the data.
     async fn expect_automatic_start(&self) {
         if self.follower.is_some()
             && !self.is_locked().await
@@ -77,7 +94,9 @@ impl Executor {
         }
     }
 
-    /// Asks the database to stop, and waits for its exit. Returns the kill if it hung and needed one.
+    /// Asks the database to stop, and waits for its exit. A database that had stopped responding before
+    /// the request is watched, and is killed if it stays hung. Returns a description of that kill, if
+    /// there was one.
     async fn stop_or_kill(
         &self,
         time_limit: Millis,
@@ -87,7 +106,8 @@ impl Executor {
             let stopped = self.process.stop(time_limit.as_duration(), stays_down);
             return stopped.await.map(|()| None);
         };
-        // A kill that is due at the end of the time limit must still complete this stop.
+        // A health probe precedes the kill and can delay it by `delay_max`. Extend the time limit by
+        // that much, so that a kill at the last moment still completes this stop.
         let time_limit = time_limit.as_duration().saturating_add(watch.delay_max());
         let mut stop = self.process.stop(time_limit, stays_down);
         let (stopped, killed) = tokio::select! {
@@ -108,8 +128,12 @@ impl Executor {
         failure
     }
 
-    /// Allows another signal if the database is healthy after an earlier stop has timed out, or may
-    /// never have been sent. Valkey abandons a stop if it cannot save. An unhealthy database may still be saving.
+    /// Lets the next stop signal the database again, if an earlier stop is overdue and the database is
+    /// healthy.
+    ///
+    /// A process is normally signaled only once, because a second signal could interrupt its final
+    /// save. A healthy database is not saving: it has never received the signal, or has abandoned the
+    /// stop, as Valkey does if it cannot save.
     async fn forget_refused_stop(&self, stays_down: bool) {
         if !self.process.is_stopping().await {
             return;
@@ -137,8 +161,8 @@ impl Executor {
         })
     }
 
-    /// Restores the binary's execute permission if it was removed, starts the database, and
-    /// verifies that it runs the binary with this digest. Then runs the `after_start` hook.
+    /// Lifts the start lock, starts the database, and verifies that it runs the binary with this
+    /// digest. Then runs the operator's `after_start` hook.
     pub(super) async fn start(
         &self,
         digest: &Digest,
@@ -147,6 +171,8 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
         self.prepare_start(*digest, launch_config).await?;
+        // A database that crashed as the leader of its replication group must not start if it would
+        // overwrite newer data on the other members.
         if let Some(why) = self.crashed_leader_hold().await {
             self.crashes.end_restart(None);
             return Err(process_failure(ManagerError::NotAllowed { why }));
@@ -159,15 +185,19 @@ impl Executor {
             Ok(running) => running,
             Err(failure) => return Err(self.add_cause(failure).await),
         };
+        // A rollback's last attempt removes the firewall rules for its start. If this was such a start,
+        // resume storing the peers' writes.
         self.step_back(true).await;
         fail_point("start.after");
+        // Mark the database as running in PM2's saved process list, so that a reboot starts it.
         self.save_start().await;
         require_binary(running.digest, *digest)?;
         let time_left = time_limit
             .as_duration()
             .saturating_sub(started_at.elapsed());
         let hook_result = self.run_start_hook(running.identity, time_left).await;
-        // A broken hook must not block a rollback, so there the database's health decides.
+        // A failed hook fails only an update. A rollback or a recovery must not be blocked by a broken
+        // hook, and is judged by the database's health alone.
         if is_update(launch_config) {
             hook_result?;
         }
@@ -183,21 +213,24 @@ impl Executor {
         digest: Digest,
         launch_config: LaunchConfig,
     ) -> Result<(), Failure> {
-        // An operator may have started the shared file. Moving the node and unlocking its copy would
-        // let the next reboot start an older binary on that process's data.
+        // An operator may have started another binary from the shared file. Fail in that case. If the
+        // private copy were unlocked, the next reboot could start an older binary on the data of that
+        // process.
         if self.follower.is_some()
             && let Ok(Some(running)) = RunningProcess::find(&*self.process, &self.digests).await
         {
             require_binary(running.digest, digest)?;
         }
-        // A rollback or a recovery must start the database even if the move fails.
+        // `relocate` points the process manager at the private copy. A rollback or a recovery must
+        // start the database even if that fails.
         let relocated = self.relocate().await;
         if is_update(launch_config) {
             relocated?;
         }
         let is_running = self.is_probed_process_running();
         self.select_settings(Moment::Start { is_running }).await?;
-        // This also precedes the unlock, after which any restart can run the binary.
+        // Update the shared file before the unlock, because from then on any restart can run this
+        // binary.
         self.raise_shared(digest).await;
         self.unlock_start().await?;
         let installed = self
@@ -246,8 +279,9 @@ impl Executor {
         failure
     }
 
-    /// Runs the `after_start` hook. Behind the fence it would wait like any client, so it then runs in
-    /// the background.
+    /// Runs the `after_start` hook. While the fence is up, the hook's requests to the database would
+    /// wait like those of any client. The hook then runs in the background, and its result is not
+    /// awaited.
     async fn run_start_hook(
         &self,
         process: ProcessIdentity,

@@ -1,9 +1,10 @@
 //! Lets a restart apply an operator's edit of the database's settings (its arguments and
 //! environment), and lets a rollback undo it.
 //!
-//! `protection::settings` finds the edit and tracks how far it has come. These methods call it at
-//! each stop, start and health probe, with the update that is in progress (`Work`). They do nothing
-//! if the data checks (`protector`) are disabled.
+//! The module `protection::settings` detects the edit, and tracks whether it has been applied. The
+//! methods here call that module at each stop, start and health probe. They pass it the `Work`, which
+//! is the host's current update or rollback. They do nothing if the data checks are disabled, in which
+//! case `protector` is `None`.
 
 use aegis_updates_model::fleet::observation::IntentResult;
 use aegis_updates_model::plans::progress::Step;
@@ -27,11 +28,11 @@ impl Executor {
         Box::pin(protector.settings.select(work.as_ref(), installed, moment)).await
     }
 
-    /// Records that the database is healthy with the settings that it was started with. Called
-    /// every second.
+    /// Records that the restarted database is healthy, which confirms the settings that it was started
+    /// with. Called every second.
     ///
-    /// Only a probe from after the restart counts, because an earlier one describes the old
-    /// process.
+    /// A probe counts only if it was taken in the work's current phase, and that phase is not
+    /// `Restarting`. An earlier probe could describe the old process.
     pub(super) async fn settle_settings(&self) {
         let is_serving = {
             let latest = self.latest.borrow();
@@ -50,15 +51,17 @@ impl Executor {
         }
     }
 
-    /// Adds a description of the edit to a probe's `status`. The edit may be the cause of a
-    /// failure, so the release is then not quarantined (blocked from further plans).
+    /// Adds a description of the edit to a probe's `status`. If the update then fails, the edit is
+    /// named as a possible cause, and the release is not quarantined (blocked from further plans).
     ///
-    /// It is added during the node's update. If that fails after the binary was swapped, it stays
-    /// until the node is back in rotation.
+    /// The description is present while the work is in progress. After the work has ended, the
+    /// description remains only if the work failed after the binary was swapped, and only until the
+    /// node is back in rotation.
     pub(super) fn with_settings(&self, status: ManagerStatus) -> ManagerStatus {
         let latest = self.latest.borrow();
         let is_out = latest.ledger.as_ref().is_some_and(|it| !it.rotation.ready);
         let work = latest.work().filter(|work| match &work.phase {
+            // The work has ended, and `answer` is the result that the host has reported.
             Phase::Answered { answer, .. } => {
                 is_out && work.past_commit_point && matches!(answer, IntentResult::Failed { .. })
             }

@@ -1,13 +1,14 @@
 //! Converts Aegis's documents for a rollback, in the root helper.
 //!
-//! A new release may store a *model* (one kind of data) in files that the previous binary cannot
-//! read. A conversion reads that model through the database's API, and writes it as the plain JSON
-//! files of the older format. The result is saved as a *copy*, which the rollback restores in place
+//! A new release may store a *model* (one kind of data, such as documents) in files that the previous
+//! binary cannot read. A conversion *exports* that model: it reads the records through the database's
+//! API, and writes them as the plain JSON files of the older format. The export is saved in the
+//! `CopyStore`, beside the copies of the data directory. The rollback then restores the export in place
 //! of the model's directory.
 //!
-//! The export is first written to the *scratch* directory, the temporary space in the store of
-//! copies. `run` exports from the live database. A trial, which runs a binary on a copy of the
-//! data, calls `export` and `keep` itself.
+//! The export is first written to the *scratch* directory, the store's temporary space. `run` performs
+//! a whole conversion from the live database. A trial, which runs a binary on a copy of the data,
+//! performs one by calling `export` and then `keep`.
 
 use std::fs::{self, File, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -24,8 +25,8 @@ use aegis_updates_model::data::trial::Conversion;
 
 use super::file_jobs::Location;
 
-/// Exports from the live database, saves the result, and returns the exported counts. `is_wanted`
-/// tells whether the daemon is still waiting.
+/// Exports from the live database, saves the export, and returns its record counts. `is_wanted` returns
+/// false once the daemon has stopped waiting for this job, and nothing is saved then.
 pub(crate) async fn run(
     location: &Location,
     conversion: &Conversion,
@@ -34,6 +35,8 @@ pub(crate) async fn run(
 ) -> Result<Reading, DataError> {
     let data = location.open()?;
     let store = location.store(&data)?;
+    // Check that the disk has room for the export. The returned lock must be held until the scratch
+    // directory is removed.
     let _room = reserve_scratch(&data, &store, false, &is_wanted)?;
     let convert = async {
         let scratch = store.empty_scratch()?;
@@ -48,8 +51,9 @@ pub(crate) async fn run(
     result
 }
 
-/// Writes the export into `scratch`, and returns its counts. The files get the read and write
-/// permissions of the model's directory in `data`.
+/// Writes the export into `scratch`, and returns its record counts. `data` is the data directory that
+/// the exporting database uses. The new files get the read and write permissions of the model's
+/// directory there.
 pub(crate) async fn export(
     conversion: &Conversion,
     adapter: &Adapter,
@@ -70,8 +74,8 @@ pub(crate) async fn export(
         created.map_err(DataError::from)
     };
     let reading = adapter.as_aegis()?.export_documents(create).await?;
-    // A restore replaces the whole directory, so a file that belongs to no collection of the
-    // database is copied as it is. Otherwise it would be lost.
+    // The model's directory may also hold files that belong to no collection of the database. A restore
+    // replaces the whole directory and would lose them, so they are added to the export unchanged.
     let entries = data.list(model)?;
     let collections = adapter.as_aegis()?.count_documents().await?;
     for entry in entries {
@@ -89,9 +93,9 @@ pub(crate) async fn export(
     Ok(reading)
 }
 
-/// Saves the export as a copy. Fails unless the rollback then still has room for two things: a copy
-/// of the files that it replaces, and the restored export, which is larger than the compressed
-/// files.
+/// Saves the export in the store, and then checks that the disk still has room for the rollback. The
+/// rollback needs space for one copy of the current data, and for the restored export. The export
+/// counts separately, because plain JSON is larger than the compressed files that it replaces.
 pub(crate) fn keep(
     conversion: &Conversion,
     data: &DataDir,

@@ -3,8 +3,8 @@
 //!
 //! The scratch copy is mounted over the real data directory, and the network has only a loopback
 //! device. A binary therefore runs with its real arguments, and cannot reach peers, clients or live
-//! data. The private PID namespace makes the kernel kill it if the root helper, which runs the
-//! trial, dies.
+//! data. If the root helper that runs the trial dies, the private PID namespace makes the kernel kill
+//! the binary too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -35,10 +35,13 @@ pub(crate) const EMPTY_DATA_DIR: &str = "/dev/shm/aegis-updates-empty";
 pub struct Confinement {
     /// The database's read-only mount points.
     read_only: BTreeSet<PathBuf>,
-    /// Its other mount points. Empty if none is read-only, because there is nothing to repeat then.
+    /// The database's other mount points. The set is empty if no mount is read-only, because the trial
+    /// then has no mounts to restrict.
     writable: BTreeSet<PathBuf>,
     no_new_privileges: bool,
-    /// The source of each of the unit's credentials, by the path at which the database reads it.
+    /// The credentials that systemd gives the database (`LoadCredential=`). Each key is the path at
+    /// which the database reads a credential, and its value is the source file that systemd copies
+    /// there.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     credentials: BTreeMap<PathBuf, PathBuf>,
 }
@@ -72,16 +75,16 @@ impl Confinement {
         confinement
     }
 
-    /// Provides the systemd unit's credentials (`LoadCredential=`) at their usual paths, as its
-    /// next start would. They are read from their sources, because those of the live database are
-    /// gone while it is stopped, and outdated after a renewal.
+    /// Puts the systemd unit's credentials at their usual paths, as the unit's next start would. They
+    /// are read from their source files. The live database's own copies are gone while it is stopped,
+    /// and are outdated if a source has changed since its start.
     async fn load_credentials(&self, owner: Option<&Owner>) -> Result<(), DataError> {
         const BYTES_MAX: u64 = 1 << 20;
         let Some(directory) = self.credentials.keys().next().map(|it| files::parent(it)) else {
             return Ok(());
         };
-        // Only systemd can load encrypted credentials, so those come from the live database's
-        // directory.
+        // Start with the live database's copies, and prefer the source file wherever one is known. An
+        // encrypted credential has only the live copy, because only systemd can decrypt its source.
         let live = fs::read_dir(directory).into_iter().flatten().flatten();
         let mut sources = BTreeMap::from_iter(live.map(|it| (it.path(), it.path())));
         sources.extend(self.credentials.clone());
@@ -100,8 +103,8 @@ impl Confinement {
         Ok(())
     }
 
-    /// Makes the same directories read-only. A mount point that exists only for the database, such
-    /// as that of its credentials, is skipped.
+    /// Makes the directories that are read-only for the live database read-only in the sandbox too. A
+    /// mount point that exists only in the database's own mount namespace is skipped.
     async fn restrict_mounts(&self) {
         // Bind each directory onto itself, so that it becomes a mount point with flags of its own.
         let all = self.read_only.union(&self.writable);
@@ -132,7 +135,8 @@ pub(crate) fn unshare() -> Command {
     command
 }
 
-/// Sets up the network and the mounts. Runs inside the namespaces.
+/// Sets up the sandbox: the network, the mounts and the restrictions in `confinement`. Runs inside the
+/// namespaces. `owner` is the database's user.
 pub(crate) async fn isolate(
     data_dir: &Path,
     owner: Option<&Owner>,
@@ -141,11 +145,12 @@ pub(crate) async fn isolate(
     run_ip("link set lo up").await?;
     // Makes every address local, so the database can bind the one in its arguments.
     run_ip("route add local 0.0.0.0/0 dev lo").await?;
-    // The rest is best effort: the host may lack IPv6, or /proc may be read-only.
+    // The next four settings are best effort, because the host may lack IPv6, or /proc may be
+    // read-only.
     let _ = run_ip("-6 route add local ::/0 dev lo").await;
     let _ = fs::write("/proc/sys/net/ipv6/ip_nonlocal_bind", "1");
     let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
-    // If memory runs out, the kernel kills the rehearsal before the live database.
+    // If memory runs out, the kernel kills the trial before the live database.
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
 
     confinement.restrict_mounts().await;
@@ -177,16 +182,16 @@ async fn run_mount(options: &[&str], target: &Path) -> Result<(), DataError> {
 async fn mount_scratch(data_dir: &Path, owner: Option<&Owner>) -> Result<PathBuf, DataError> {
     let resolved = fs::canonicalize(data_dir).map_err(io_context("resolve", data_dir))?;
     let store = CopyStore::open(&resolved)?;
-    // systemd keeps the directory of a `DynamicUser=` service below a parent that only root may
-    // enter, and covers that parent with a tmpfs for the service. Do the same, or the binary could
-    // not reach its data.
+    // systemd keeps the data of a `DynamicUser=` service below a directory that only root may enter,
+    // and mounts a tmpfs over that directory for the service. Do the same for the topmost ancestor that
+    // the database's user cannot enter, or the binary could not reach its data.
     let is_closed = |path: &&Path| as_user(owner, || fs::metadata(path.join("."))).is_err();
     if let Some(closed) = resolved.ancestors().skip(1).filter(is_closed).last() {
         run_mount(&["-t", "tmpfs", "-o", "mode=755", "tmpfs"], closed).await?;
         files::create_public_dirs(&resolved).map_err(io_context("create", &resolved))?;
     }
-    // The source is a path relative to the open store of copies, so renaming the store cannot
-    // redirect the mount.
+    // The scratch copy is in `store`, the directory that holds the copies of the data. The mount names
+    // it relative to that open directory, so renaming the store cannot redirect the mount.
     let mut mount = tool_command("mount");
     mount.current_dir(store.root()?);
     mount.args(["--no-canonicalize", "--bind", SCRATCH]);

@@ -1,7 +1,10 @@
-//! Reads from the database's files how a run has ended: with a complete save, or with a torn file.
+//! Determines from the data files how a database process has ended: with a complete save, or with a
+//! *torn* file, which is empty or cut off. Each file belongs to a *model*, a kind of data such as
+//! `sql`. Only the Aegis adapter knows these files (`surveys_files`).
 //!
-//! Time matters here, because clients are waiting or the next process is about to overwrite the files.
-//! The daemon therefore reads them itself, and uses the root helper only if its sandbox hides them.
+//! The files must be read quickly, because clients are waiting or the next process is about to
+//! overwrite the files. Starting the root helper takes time, so the daemon reads the files itself. It
+//! falls back to the helper (`file_job`) only if the daemon's systemd sandbox hides the data directory.
 
 use std::ops::Range;
 use std::sync::Mutex;
@@ -14,23 +17,27 @@ use super::live_files::inspector;
 use super::session::Session;
 use crate::helper::file_jobs::{FileJob, Location};
 
-/// The files as they were right after the last exit. A process manager can start the next process
-/// before the host has asked it what runs.
+/// The state of the data files right after the database's last exit. It is recorded at once, because a
+/// process manager can start the next process, which overwrites the files, before `find_exit_files`
+/// runs.
 #[derive(Default)]
 pub(super) struct FilesAtExit(Mutex<Vec<ModelFile>>);
 
 impl FilesAtExit {
+    /// Records the current state of the files, or an empty list if the daemon cannot read them.
     pub(super) async fn record(&self, adapter: &Adapter, location: Location) {
         let files = read_directly(adapter, location).await;
         *self.0.locked() = files.unwrap_or_default();
     }
 }
 
-/// Returns `None` if the daemon cannot read the files.
+/// Reads the state of each model's files without the root helper. Returns `None` if the daemon cannot
+/// read them.
 async fn read_directly(adapter: &Adapter, location: Location) -> Option<Vec<ModelFile>> {
     let added = adapter.added_model_files();
     run_blocking(move || {
-        // A directory that the sandbox hides can look empty.
+        // A directory that the sandbox hides can look empty. `inspector` fails on an empty directory,
+        // so that its files are not taken for missing.
         inspector(&location.path).ok().map(drop)?;
         let data = DataDir::open_to_read(&location.path, location.owner).ok()?;
         aegis::model_files(&data, &added).ok()
@@ -39,7 +46,11 @@ async fn read_directly(adapter: &Adapter, location: Location) -> Option<Vec<Mode
 }
 
 impl Session<'_> {
-    /// Implements `DataHost::has_saved_since`.
+    /// Whether the stopped database has completed a save since `unix_ms`. Implements
+    /// `DataHost::has_saved_since`.
+    ///
+    /// If the data directory or the layout of its files is unknown, nothing can be checked. The
+    /// database is then assumed to have saved when it was asked to stop.
     pub(super) async fn find_save_since(&self, unix_ms: u64) -> bool {
         let location = self.state.location();
         let Some(location) = location.filter(|_| self.site.adapter.surveys_files()) else {
@@ -51,7 +62,11 @@ impl Session<'_> {
         }
     }
 
-    /// Implements `DataHost::exit_files`.
+    /// Groups the models by what happened to their files: the exited process left them torn or valid,
+    /// or the next process has rewritten them. Implements `DataHost::exit_files`.
+    ///
+    /// `unix_ms` lasts from the last count of the exited process's records to the start of the next
+    /// process. A file that was written within that range is attributed to the exited process.
     pub(super) async fn find_exit_files(
         &self,
         unix_ms: Range<u64>,
@@ -63,6 +78,8 @@ impl Session<'_> {
             Some(files) => files,
             None => self.file_job(FileJob::ModelFiles).await?,
         };
+        // Add the files as they were at the exit, in case the next process has overwritten a torn one
+        // since.
         files.extend_from_slice(&self.protector.files_at_exit.0.locked());
         Ok(ExitFiles::of(files, &unix_ms))
     }

@@ -1,4 +1,13 @@
-//! Reads the tables of this node and its peers until their differences are known to last.
+//! Compares the row counts of this node's SQL tables with those of its peers, to find replicated writes
+//! that a node has missed.
+//!
+//! A table has two counts. Its *stored* rows include rows that a transaction has deleted, and one cheap
+//! request *lists* them for all tables. Its *live* rows exclude the deleted ones, and counting them
+//! takes at least one SQL query per table. Aegis limits the rate of requests, so one comparison may
+//! send only 40 queries to a node.
+//!
+//! A write that has not reached every node yet also makes counts differ. A difference is therefore
+//! reported only if it is still there when the tables are read again.
 
 use std::collections::BTreeSet;
 use std::iter::once;
@@ -18,25 +27,27 @@ use tokio::time::{sleep, timeout};
 use super::peers::peer_arguments;
 use super::site::Site;
 
-/// The pauses before the readings that confirm a difference. The first ends most of those that a write
-/// in flight causes. More readings would use up the queries that a comparison may send.
+/// The pause before each repeated reading of the tables that differ. Most writes in flight arrive
+/// during the first pause. There are only two repeats, because each one uses up queries.
 const CONFIRMATION_PAUSES: [Duration; 2] = [Duration::from_millis(50), Duration::from_millis(750)];
 /// How long a replicated write may take to arrive, including its retries.
 const IN_FLIGHT: Duration = Duration::from_secs(1);
-/// Each table takes a query, and a comparison may send only 40 to a node. With more tables than this,
-/// it keeps them for the tables whose stored rows differ.
+/// `Depth::Full` counts the live rows of every table only if no node has more tables than this.
+/// Otherwise the limited queries are reserved for the tables whose stored rows differ.
 const FULL_TABLES_MAX: usize = 24;
 
+/// Selects the tables whose live rows a comparison counts.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Depth {
-    /// Sends no query for a table of which every node stores as many rows.
+    /// Counts only the tables whose stored rows differ between nodes.
     Quick,
-    /// Also finds the rows that a transaction has deleted on only one node, up to `FULL_TABLES_MAX`.
+    /// Counts every table, and so also finds rows that a transaction has deleted on only one node.
     Full,
 }
 
 impl Depth {
-    /// Keeps a database that hangs from delaying a restart with a request that is not essential.
+    /// Runs `step` with this depth's timeout. The timeout of `Quick` is short, because plans use that
+    /// depth, and a hung database must not delay a restart.
     async fn limit<T>(
         self,
         step: impl Future<Output = Result<T, DataError>>,
@@ -49,13 +60,15 @@ impl Depth {
     }
 }
 
-/// Compares every table of the server at `address` with the peers'.
+/// Compares every table of the database at `address` with the peers' tables, for
+/// `aegis-updates doctor`.
 pub async fn compare_all(aegis: &Aegis, address: &str, peers: &[Peer]) -> Comparison {
     let nodes = Nodes::new(aegis, address, peers, Depth::Full);
     nodes.compare(&RowGaps::default()).await
 }
 
-/// Returns the differences beyond `known` for a plan. If there are none, it takes one request per node.
+/// Compares the tables during a plan, and returns the differences other than those already `known`. If
+/// the stored rows are equal on all nodes, this takes only one request per node.
 pub(super) async fn compare_for_plan(site: &Site, known: &RowGaps) -> Comparison {
     let Ok(aegis) = site.adapter.as_aegis() else {
         return Comparison::default();
@@ -65,8 +78,15 @@ pub(super) async fn compare_for_plan(site: &Site, known: &RowGaps) -> Comparison
     nodes.compare(known).await
 }
 
-/// Implements `DataHost::table_counts`. It sends no query, so it also counts the rows that a transaction
-/// has deleted. Those make no table differ, because Aegis does not replicate a transaction.
+/// Lists the stored rows of each table on this node and on its peers. Implements
+/// `DataHost::table_counts`.
+///
+/// Returns `None` if the database receives no replicated writes: it is not Aegis, its arguments
+/// (`launch`) name no peers, or it rejects their writes. Unless `sampling` is `Once`, this first waits
+/// for the writes in flight.
+///
+/// Stored rows are enough here. A transaction's deletion leaves them unchanged, so it causes no
+/// difference, although Aegis does not replicate it.
 pub(super) async fn table_counts(
     site: &Site,
     launch: Option<&Launch>,
@@ -89,14 +109,16 @@ pub(super) async fn table_counts(
     Ok(Some(TableCounts { local, peers }))
 }
 
-/// Whether the database accepts its peers' writes, which it does not with users or TLS.
+/// Whether the database accepts its peers' writes. Peers use plain HTTP and never log in, so a database
+/// with users or TLS rejects them.
 async fn accepts_writes(site: &Site) -> Result<bool, DataError> {
     let accepts = site.adapter.accepts_replication().await;
     accepts.ok_or_else(|| DataError::failed("the database has not listed its tables"))
 }
 
+/// This node and its peers, for the duration of one comparison.
 struct Nodes<'a> {
-    /// This node's, followed by those of `peers`.
+    /// One counter per node: first this node's, and then one for each of `peers`, in the same order.
     counters: Vec<RowCounter<'a>>,
     peers: &'a [Peer],
     depth: Depth,
@@ -112,6 +134,8 @@ impl<'a> Nodes<'a> {
         }
     }
 
+    /// Reads the tables, and then reads those that differ again. Returns the differences that remain,
+    /// other than those already `known`.
     async fn compare(&self, known: &RowGaps) -> Comparison {
         let mut comparison = self.read(known, None).await;
         for pause in CONFIRMATION_PAUSES {
@@ -131,7 +155,8 @@ impl<'a> Nodes<'a> {
         join_all(Vec::from_iter(lists)).await
     }
 
-    /// Reads all tables, or `only` some, on every node at once.
+    /// Counts live rows on all nodes concurrently, and compares this node's counts with each peer's. If
+    /// `only` is set, it names the tables to count. Otherwise the depth selects them.
     async fn read(&self, known: &RowGaps, only: Option<&BTreeSet<String>>) -> Comparison {
         let lists = self.list().await;
         let has_few_tables = lists.iter().flatten().all(|it| it.len() <= FULL_TABLES_MAX);
@@ -155,6 +180,7 @@ impl<'a> Nodes<'a> {
     }
 }
 
+/// Counts the live rows of the tables in `list`, or returns the error with which the listing failed.
 async fn count(
     counter: &RowCounter<'_>,
     list: Result<Items, DataError>,

@@ -1,9 +1,9 @@
-//! Tracks the age of the undelivered statements, and deletes them. `copy_upkeep` calls this
-//! periodically.
+//! Tracks the age of the undelivered SQL statements, and deletes them when they expire. The periodic
+//! task that expires the copies of the data (`copy_upkeep`) calls this module.
 //!
-//! While the database is down, the listener process stores the SQL statements that peers replicate
-//! to it. A statement is *undelivered* if it could not be replayed afterwards. Its file is kept as
-//! long as a copy of the data, for seven days, so that an operator can apply it by hand.
+//! While the database is down, the listener process stores the statements that peers replicate to the
+//! database. A statement is *undelivered* if it could not be replayed afterwards. Its file is kept for
+//! seven days (`COPY_KEPT_MS`, which also applies to copies), so that an operator can apply it by hand.
 //!
 //! All statements share one age, which returns to zero whenever one is added or removed. The age is
 //! a sum of elapsed intervals and not a date, so a jump of the clock deletes nothing.
@@ -46,8 +46,8 @@ impl StatementAge {
     }
 }
 
-/// Deletes each path, which is one statement's file or the directory of an abandoned queue.
-/// Blocking.
+/// Deletes each path. A path is the file of one statement, or a directory with all the statements that
+/// a listener had not replayed when it exited. Blocking.
 pub(super) fn delete(paths: &[PathBuf]) -> Result<(), Error> {
     for path in paths {
         let removed = match path.is_dir() {

@@ -1,5 +1,8 @@
-//! The supervisor's handle on the database process, which it either spawned or found running and
-//! adopted.
+//! The supervisor's handle on the database process. The supervisor either *spawned* that process, or
+//! found it running and *adopted* it.
+//!
+//! After an upgrade of aegis-updates, the supervisor *re-executes* itself: it replaces its program with
+//! `exec`, keeps its PID, and then adopts the database that it had spawned.
 
 use std::fs::{File, Permissions};
 use std::io;
@@ -23,12 +26,13 @@ use tokio::time::Instant;
 use super::log;
 use super::protocol::ProcessExit;
 
-/// How often to check whether an adopted process has exited. A restart after a crash is delayed by
-/// half a second anyway.
+/// How often to check whether an adopted process has exited. This adds little downtime, because the
+/// supervisor waits half a second before it restarts a crashed database.
 const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Opens a stored binary, and lets every user execute it. Blocking.
+/// Opens a binary in the daemon's private directory, and makes it executable for every user, so that
+/// the database's user can run it. Blocking.
 fn open_for_all(path: &Path) -> io::Result<File> {
     let file = guarded::open_to_modify(path, OFlags::RDONLY)?;
     file.set_permissions(Permissions::from_mode(0o755))?;
@@ -43,14 +47,15 @@ pub(crate) struct DatabaseProcess {
     tracked_since: Instant,
     /// A pidfd, so that signals cannot reach a later process that reuses the PID.
     pidfd: OwnedFd,
-    /// `None` for an adopted process. It was started either by an earlier supervisor, or by this
-    /// one before it re-executed itself, in which case its exit status is still available.
+    /// `None` for an adopted process. If this supervisor spawned that process before re-executing
+    /// itself, the process is still its child, and `reap` can collect the exit status.
     child: Option<Child>,
 }
 
 impl DatabaseProcess {
-    /// Spawns the database in its own session, with its output appended to `log`.
-    /// `is_private` is set for a program in the daemon's own directory.
+    /// Spawns the database in its own session, with its output appended to `log`. `launch` holds the
+    /// arguments, environment, user and limits. `is_private` is set if `program` is a saved binary in
+    /// the daemon's private directory.
     pub(crate) async fn start(
         program: &Path,
         is_private: bool,
@@ -60,8 +65,9 @@ impl DatabaseProcess {
         let error_context = |operation| io_context(operation, program);
         let path = log.to_owned();
         let log = run_blocking(move || log::open(&path)).await?;
-        // Check the working directory first, because `spawn` returns the same error for a missing
-        // binary and a missing directory.
+        // Open the working directory first, because `spawn` returns the same error for a missing binary
+        // and a missing directory. `pin` holds the directory open, so that its path cannot be
+        // redirected before the spawn.
         let path = launch.working_dir.clone();
         let pin = move || path.metadata().and(guarded::pin(&path, Access::EXEC_OK));
         let working_dir = run_blocking(pin).await.map_err(io_context(

@@ -2,8 +2,14 @@
 //! handles the daemon's requests, process exits and timers, and starts or stops the database to
 //! match the desired state.
 //!
-//! The daemon writes an allowlist of binary digests, which limits what the supervisor starts
-//! automatically.
+//! A start is either *requested* by the daemon, or *automatic*, as after a crash. The daemon writes an
+//! allowlist of binary digests, which limits what the supervisor starts automatically. If the installed
+//! file is not allowed, the supervisor *falls back* to a saved copy of the binary that last opened the
+//! data.
+//!
+//! A `Launch` holds the settings of one start: the arguments, environment, user and limits. The
+//! `LeaderGuard` *holds* (delays) the start of a database that crashed as the leader of its replication
+//! group, if that start would overwrite newer data on its followers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -35,8 +41,8 @@ use super::{data_guard, log, reexec};
 /// The log can exceed its size limit by whatever the database writes in this interval.
 const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long to cache the comparison with the configuration. The daemon requests the status several
-/// times a second.
+/// The status reports whether the running database's `Launch` matches the configuration file. That
+/// comparison is cached for this long, because the daemon requests the status several times a second.
 const COMPARISON_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// How often a start that `LeaderGuard` holds is tried again.
@@ -61,6 +67,8 @@ pub(crate) struct SupervisorLoop {
     leader_guard: LeaderGuard,
     /// When the database is next started automatically.
     start_at: Option<Instant>,
+    /// How many automatic starts have followed an exit. The repeated attempts of a held start do not
+    /// count.
     restarts: u64,
     last_exit: Option<ProcessExit>,
     /// Why the last start failed, or why it fell back to a backup binary.
@@ -90,7 +98,8 @@ impl SupervisorLoop {
             .and_then(|identity| DatabaseProcess::adopt(identity).ok());
         let identity = database.as_ref().map(|database| database.identity);
         state.set_database(identity);
-        // Record how an adopted process was started, so that it can be restarted the same way.
+        // If no supervisor started the running process, read its `Launch` from /proc, so that it can be
+        // restarted the same way.
         let adopted = identity.filter(|identity| state.started != Some(*identity));
         if let Some(launch) = adopted.and_then(|identity| Launch::from_pid(identity.pid)) {
             // Its digest is unknown, and no plan started it.
@@ -100,8 +109,9 @@ impl SupervisorLoop {
         if let Some(installed) = state.installed {
             digests.insert(installed);
         }
-        // If no database is running, schedule a start. One that was stopped on request gets time
-        // for the daemon's start request to arrive.
+        // If no database is running, schedule a start. If the daemon had stopped the database, wait for
+        // the daemon's start request first. The start is only delayed, so that a dead daemon cannot
+        // leave the database down.
         let start_delay = match state.desired {
             DesiredState::Up => Duration::ZERO,
             DesiredState::Down => settings.auto_start_after,
@@ -160,8 +170,8 @@ impl SupervisorLoop {
         self.reexec_path
     }
 
-    /// Records where the running database's data is, so that a later start notices an unmounted
-    /// disk.
+    /// Records where the running database's data is. A later start can then notice that the disk is not
+    /// mounted, instead of starting on an empty directory.
     async fn record_data_location(&self) {
         if self.database.is_some() {
             let settings = self.settings.clone();
@@ -195,6 +205,9 @@ impl SupervisorLoop {
                 self.refresh_comparison().await;
                 self.send_reply(reply, Outcome::Done);
             }
+            // The daemon asks the supervisor to re-execute itself if aegis-updates was upgraded. That
+            // is refused during a stop, because the new program would not know that the signal was
+            // sent.
             Request::Reexec => {
                 let is_stopping = |database: &DatabaseProcess| database.stopping;
                 let outcome = if self.database.as_ref().is_some_and(is_stopping) {
@@ -205,6 +218,8 @@ impl SupervisorLoop {
                 };
                 self.send_reply(reply, outcome);
             }
+            // A database is normally signaled only once. The daemon has found that this one ignored its
+            // stop, so allow another signal, unless a stop request is still waiting.
             Request::ForgetStop => {
                 if self.pending_stops.is_empty()
                     && let Some(database) = &mut self.database
@@ -273,7 +288,9 @@ impl SupervisorLoop {
         self.state_file.write(self.state.clone()).await;
     }
 
-    /// Signals the database. The reply is sent when it exits or the timeout expires.
+    /// Signals the database. The reply is sent when the database exits or the timeout expires. If no
+    /// database runs, this replies at once, and postpones the automatic start as after any requested
+    /// stop.
     fn stop(&mut self, timeout_ms: u64, reply: oneshot::Sender<Reply>) {
         self.problem = None;
         let Some(database) = &mut self.database else {
@@ -318,7 +335,8 @@ impl SupervisorLoop {
         self.start_at = Some(now + delay);
     }
 
-    /// Fails the stop requests that have timed out, and starts the database if its restart is due.
+    /// Fails the stop requests that have timed out, and then kills the database if
+    /// `kill_after_stop_timeout` is set. Also starts the database if its automatic start is due.
     async fn on_deadline(&mut self) {
         let now = Instant::now();
         let (expired, waiting) = std::mem::take(&mut self.pending_stops)
@@ -392,8 +410,9 @@ impl SupervisorLoop {
             .await
     }
 
-    /// Chooses the launch settings. A plan's start reloads the configuration. A rollback or an
-    /// automatic restart reuses the binary's earlier settings, if they are known.
+    /// Chooses the `Launch` for the binary with this digest. A plan's update (`Configured`) reloads the
+    /// configuration file. A rollback (`Previous`) or an automatic start (`None`) reuses the binary's
+    /// earlier settings, and reads the file only if none are recorded.
     async fn select_launch(
         &mut self,
         digest: &Digest,
@@ -430,14 +449,16 @@ impl SupervisorLoop {
         launch_config: Option<LaunchConfig>,
     ) -> anyhow::Result<()> {
         let launch = self.select_launch(&program.digest, launch_config).await;
-        // Record the binary before it opens the data. After a power loss, the supervisor must not
-        // fall back to an older one that cannot read what this one wrote.
+        // Record the binary before it opens the data. After a power loss, the supervisor must not fall
+        // back to an older binary that cannot read what this one wrote. The write is skipped under the
+        // start lock, with which the daemon makes the binary non-executable, because this start will
+        // then fail.
         let earlier = self.state.last_binary.replace(program.digest);
         if earlier != Some(program.digest) && !start_lock::is_locked(&self.settings.install()) {
             self.state_file.write(self.state.clone()).await;
         }
-        // A fallback binary is stored in the daemon's private directory, unless it is a multi-file
-        // release.
+        // A fallback binary is stored in the daemon's private directory. A release that consists of
+        // several files (`release_link` is set) is stored elsewhere.
         let is_private = program.fallback_reason.is_some() && self.settings.release_link.is_none();
         let log = &self.settings.log;
         let database = DatabaseProcess::start(&program.path, is_private, &launch, log).await;

@@ -1,10 +1,11 @@
 //! Finds the database binary that the built-in supervisor starts.
 //!
-//! Normally that is the installed file. If it was replaced or deleted outside a plan, it has passed
-//! no data checks, and may be unable to read the data. The supervisor then falls back to its saved
-//! copy of the binary that last opened the data, or starts nothing. The `node` crate's
-//! `automatic_start` makes that choice from the *allowlist*, the digests that the daemon lets start
-//! automatically.
+//! Normally that is the installed file. A file that was put there outside a plan has passed no data
+//! checks, and may be unable to read the data. In that case, or if the file is missing, the supervisor
+//! falls back to its saved copy of the binary that last opened the data, or starts nothing.
+//!
+//! The function `choose` in the `node` crate makes that choice from the *allowlist*, the digests of the
+//! binaries that the daemon permits for an automatic start.
 
 use std::path::PathBuf;
 
@@ -38,6 +39,7 @@ pub(super) fn select(
     is_requested: bool,
     last_started: Option<Digest>,
 ) -> anyhow::Result<AllowedBinary> {
+    // Start nothing if the data is missing, as on an unmounted disk. The database would start empty.
     if let Some(why) = data_guard::missing_data(settings) {
         bail!(why);
     }
@@ -51,12 +53,15 @@ pub(super) fn select(
     let hashed = digests.hash_path(&path);
     let installed = hashed.as_ref().ok().copied();
     let choice = match allowed {
+        // The daemon has asked for this binary, so it may run even if the allowlist lacks it.
         _ if installed.is_some() && installed == expected => Choice::Installed,
+        // The daemon asked for another binary than the installed one. `Wait` means that nothing starts.
         _ if is_requested => Choice::Wait,
         // There is no allowlist until a daemon has seen a healthy database, so any binary may run.
         None => Choice::Installed,
         Some(allowed) => choose(
             installed,
+            // The daemon sets the start lock while it copies or restores the data.
             start_lock::is_locked(&settings.install()),
             &allowed,
             last_started,

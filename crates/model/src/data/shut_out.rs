@@ -1,8 +1,16 @@
 //! The reasons why a host still keeps clients from its database after a restart has failed.
 //!
-//! During a restart, firewall rules (the *fence*) keep clients out, so that a rollback loses no
-//! write. A host has *given up* when it makes no further attempt at that restart. It then removes
-//! the fence, unless one of these reasons applies. `aegis-updates status` shows the message.
+//! During a restart, firewall rules (the *fence*) keep clients out, so that a rollback loses no write.
+//! A host has *given up* when it makes no further attempt at that restart. The host then removes the
+//! fence, unless one of these causes applies. `aegis-updates status` shows the cause's message.
+//!
+//! | Cause | Why the fence stays |
+//! |---|---|
+//! | `DataMissing` | Records are missing, and restoring them from a copy would discard any new writes |
+//! | `RestoreIncomplete` | The data files are only partly restored from a copy |
+//! | `Unverified` | The binary has not passed the data checks, so it may still have to be rolled back |
+//! | `NoResponse` | The database does not respond, so clients would gain nothing |
+//! | `Checking` | The database is healthy again, and the data checks are being repeated |
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,5 +1,14 @@
-//! Tracks the database binaries on this host: which one is about to be installed, which one is known
-//! to work, and which ones may be started or must be kept. A binary is identified by its digest.
+//! Tracks the database binaries on this host: which one is about to be installed, which one is known to
+//! work, and which ones may be started or must be kept. A binary is identified by its digest.
+//!
+//! - The *work* is the host's current update or rollback, and its *target* is the binary that it
+//!   installs.
+//! - *Recovery* is what the host does outside a plan for an unhealthy database: it restarts the
+//!   database, or returns to the last good binary.
+//! - An *irreversible* update migrates the data, so that the previous binary must never run on it
+//!   again.
+//! - `Ledger::expected` holds the running binary (`digest`) and the installed one, as the host last
+//!   recorded them.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +31,8 @@ pub struct Binaries {
     pub prepared: Option<Digest>,
     /// This host replaced the installed binary and has not started a process from it yet.
     pub swapped: bool,
-    /// A binary that was installed for a restore from a database backup that is not complete yet.
+    /// A binary that was installed together with the restore of a database backup, while that restore
+    /// is incomplete. Starting the binary on partly restored data could corrupt the data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "unrestored")]
     pub awaiting_restore: Option<Digest>,
@@ -42,11 +52,12 @@ pub struct Binaries {
 }
 
 impl Ledger {
-    /// Returns the binaries that may be started without a permit if they are installed. The one that
-    /// last ran comes first.
+    /// Returns the binaries that may be started without the leader's permit, if they are installed. The
+    /// first entry is the binary that ran most recently.
     ///
-    /// Once a binary has run, another one is listed only if a plan, a recovery or an operator has
-    /// chosen it. The previous one may not read the data any more.
+    /// After a binary has run, its predecessor may be unable to read the data. Any other binary is
+    /// therefore listed only if it was chosen deliberately: it is the work's target, this host has
+    /// installed it, or an operator has accepted it.
     pub fn startable_binaries(&self) -> Vec<Digest> {
         let mut known = self.known_binaries();
         if let Some(last_run) = self.expected.digest
@@ -92,8 +103,9 @@ impl Ledger {
 
     /// Returns the binaries that must not be pruned from this host.
     ///
-    /// This includes the staged target. A node can wait hours for its update, and a release that an
-    /// earlier plan staged would otherwise be pruned as the oldest file.
+    /// These include the *staged* binary, which the host has downloaded for an update that has not
+    /// begun. Pruning removes the oldest files first, and a node can wait hours for its update. A
+    /// binary that an earlier plan had already downloaded would otherwise be removed during that wait.
     pub fn needed_binaries(&self) -> BTreeSet<Digest> {
         let staged = self.work.as_ref().and_then(|work| match &work.intent.goal {
             Goal::Stage { target, .. } => Some(target.digest),
@@ -110,8 +122,10 @@ impl Ledger {
     }
 }
 
-/// Records a healthy binary as the last good one. A binary that is still being verified or has
-/// failed is excluded, because recovery could otherwise restore a bad release.
+/// Records the running binary as the last good one if the probe shows it healthy. A binary is excluded
+/// if its update or its data check is unfinished, or if its update has failed, because recovery could
+/// otherwise return to a bad release. A binary that an irreversible update has replaced is excluded
+/// too.
 pub(super) fn record_good_binary(context: &mut StepContext, probe: &HealthProbe) {
     let Some(binary) = probe.healthy_binary() else {
         return;
@@ -138,8 +152,9 @@ fn is_unproven(work: &Work, running: Digest) -> bool {
     is_in_progress || has_failed
 }
 
-/// Whether the old process has ignored the stop of an irreversible update. The next start runs the
-/// new binary, so the old one must not become a recovery target again.
+/// Whether an irreversible update has installed its target, but the old process still runs because it
+/// has ignored the stop. The next start runs the new binary, so the old one must not become the last
+/// good binary again.
 fn is_irreversibly_replaced(work: &Work, probe: &HealthProbe) -> bool {
     let is_irreversible = matches!(
         work.intent.goal,
@@ -154,8 +169,9 @@ fn is_irreversibly_replaced(work: &Work, probe: &HealthProbe) -> bool {
         && observed.digest != observed.installed
 }
 
-/// Makes an irreversible release the last good binary as soon as it is installed, even if it is
-/// unhealthy.
+/// During an irreversible update, makes the `installed` binary the last good one at once, before it has
+/// been seen healthy. A binary that is neither the update's target nor its rollback target changes
+/// nothing.
 ///
 /// Recovery and later rollbacks on this host return to the last good binary, and the previous
 /// one could corrupt the migrated data.

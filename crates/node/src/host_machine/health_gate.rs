@@ -1,9 +1,13 @@
 //! Fails an update whose restarted database is not healthy, and decides whether the release is to
 //! blame. The steps in `verify` call these functions.
 //!
-//! The failure's class carries the blame. `HealthGateFailed` quarantines the release, which blocks
-//! further rolls of it. `RejoinFailed` does not, and is used if the cause may lie elsewhere: in the
+//! The failure's class assigns the blame. `HealthGateFailed` quarantines the release, which blocks
+//! further rolls of it. `RejoinFailed` quarantines nothing, and is used if the cause may be the
 //! network, the other nodes or the daemon's own probes.
+//!
+//! The *work* is the host's current update or rollback. Some databases, such as etcd, form a
+//! replication *group* of their own. A probe of such a *member* has a `replication` field, which shows
+//! whether the member has caught up with its group.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
@@ -17,8 +21,9 @@ use super::input::HealthProbe;
 use super::ledger::{Phase, Work};
 use super::part::RejoinPart;
 
-/// How long a step waits for a probe after its timeout. The host must report before the leader
-/// gives up on the step.
+/// How long a step that has timed out still waits for a probe. The leader gives up on the step
+/// `RECONNECT_GRACE` after its timeout, so this is five seconds shorter, which leaves the host time to
+/// report.
 const LATE_PROBE_WAIT: Millis = Millis(RECONNECT_GRACE.0 - 5_000);
 
 /// Handles a step that has exceeded `timeout` without a recent probe of the new process. The
@@ -31,7 +36,8 @@ pub(super) fn await_recent_probe(
     probe: &HealthProbe,
     timeout: Millis,
 ) -> Option<Flow> {
-    // If the database hangs, the next probe waits for as long as this one did.
+    // A probe of a hung database takes long (`waited_ms`), and the next one will take as long. Allow
+    // for that time, or no probe of such a database would count as recent.
     let age_max_ms = HEALTH_AGE_MAX.0.saturating_add(probe.waited_ms);
     if probe.at_ms >= work.since_ms && probe.age_ms(context.now.ms) <= age_max_ms {
         return None;
@@ -47,8 +53,9 @@ pub(super) fn await_recent_probe(
     Some(failure::fail(context, step, Class::RejoinFailed, detail))
 }
 
-/// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
-/// a recent probe, so that a suspended host does not fail a node on old data.
+/// Fails the work if the database has been unhealthy for longer than `health_grace`. Returns `None` if
+/// the work may continue. Only a recent probe can fail the work, so that a host that was suspended does
+/// not act on an outdated one.
 pub(super) fn fail_if_unhealthy(
     context: &mut StepContext,
     work: &Work,
@@ -76,8 +83,9 @@ pub(super) fn fail_if_unhealthy(
     Some(fail_health_check(context, step, probe, detail))
 }
 
-/// Whether a verified member responds and has yet to catch up with its group. A replica may report
-/// itself unhealthy while it loads its leader's data, so only the rejoin deadline limits that time.
+/// Whether the restarted member has passed verification, runs the target without a crash, and is still
+/// catching up with its group. A replica may report itself unhealthy while it loads its leader's data.
+/// That time is limited by the timeout of the `Rejoining` step, and not by `health_grace`.
 fn is_catching_up(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
     let replication = probe.replication.as_ref();
     work.phase == Phase::At(Step::Rejoining)
@@ -116,6 +124,8 @@ pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Optio
     if !is_running || context.memory.has_crashed(probe) {
         None
     } else if probe.is_access_refused {
+        // The database has responded, but the daemon's login or TLS settings kept the probe from
+        // reading its health.
         Some("the daemon's settings may be the cause")
     } else if depends_on_unhealthy_nodes(context, probe) {
         Some("most other nodes are unhealthy too")
@@ -126,14 +136,22 @@ pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Optio
     }
 }
 
-/// Whether the health of the other nodes may explain this one's. `Spread` says how many of them are
-/// unhealthy too.
+/// Whether this database may be unhealthy because the other nodes are. `Spread` summarizes their
+/// health, and is `Local` if at most half of them are unhealthy. If more are, the release is not blamed
+/// in three cases:
+///
+/// - One of the unhealthy nodes has not been changed by the plan.
+/// - This member has caught up although it is unhealthy, so its group still replicates.
+/// - This member is being rolled back.
+///
+/// `is_cluster_wide` covers the first two.
 fn depends_on_unhealthy_nodes(context: &StepContext, probe: &HealthProbe) -> bool {
     let applied = context.memory.applied.as_ref();
     let spread = applied.map_or(Spread::Local, |applied| applied.spread);
     let replication = probe.replication.as_ref();
     let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
-    // The first member that is rolled back cannot restore a quorum alone.
+    // If the release has broken most of the group, the first member that is rolled back cannot form a
+    // quorum alone. It stays unhealthy until others are rolled back too.
     let awaits_others = replication.is_some()
         && spread != Spread::Local
         && context.work().is_some_and(Work::is_rollback);

@@ -1,13 +1,18 @@
 //! Returns a node to rotation on its unchanged binary (a revert), and cleans up when there is no
 //! work.
 //!
-//! Work that ends without a restart goes through the `Reverting` phase. It reinstalls the running
-//! binary if necessary, removes the prepared file, undrains the node and makes it ready. `clean_up`
-//! does the same outside any work, so that no healthy node stays drained. It also saves the last
-//! good binary, and starts a database that a failed plan left down.
+//! The *work* is the host's current update or rollback. Work that ends without a restart goes through
+//! the `Reverting` phase, which consists of *parts* (`RevertPart`). They reinstall the running binary
+//! if it was swapped, remove the prepared file, undrain the node and make it ready. Outside any work,
+//! `clean_up` performs the last three, so that no healthy node stays drained. It also saves a copy of
+//! the last good binary, and starts a database that a failed plan left down.
 //!
-//! The *prepared file* is the copy of a binary that waits beside the install path to be renamed into
-//! place. The *answer* is the result with which the work ends.
+//! - The *prepared file* is the copy of a binary that waits beside the install path to be renamed into
+//!   place.
+//! - The *answer* is the work's result, which the host reports to the leader.
+//! - Two data actions can be due before a node serves again. `Compare` counts the records to check that
+//!   none are missing. `Replay` delivers the peers' writes that were stored meanwhile, and lets clients
+//!   in.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -29,8 +34,8 @@ const RETRY_INTERVAL: Millis = Millis(1_000);
 /// The delay before a data check that could not run is tried again.
 pub(super) const RECHECK_INTERVAL: Millis = Millis(5_000);
 const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
-/// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
-/// retries a skipped undrain later.
+/// A part is skipped after this many failures, so that it cannot keep the host from reporting its
+/// answer. `clean_up` retries a skipped undrain later.
 const TRIES_MAX: u32 = 3;
 /// How long a failed node stays out of rotation while its plan is active.
 /// The leader may be about to roll it back, and it must not serve clients in between.
@@ -41,7 +46,8 @@ const ROLLBACK_GRACE: Millis = RECONNECT_GRACE;
 pub(super) struct Cleanup {
     /// The earliest time to retry saving a copy of the running binary.
     backup_retry_at_ms: u64,
-    /// The generation after whose failure the database was already started once.
+    /// The generation of the failed work for which `start_abandoned_database` has already made its one
+    /// start.
     restarted_for: Option<Generation>,
 }
 
@@ -82,8 +88,8 @@ pub(super) fn drive_revert(
             None => context.next_part(),
         },
         RevertPart::Undrain => match data_checks::due_effect(context) {
-            // The stored writes are replayed before the undrain. If that has to wait, `clean_up`
-            // returns the node to rotation later.
+            // The due data actions run before the undrain. If a `Compare` cannot run yet, the node
+            // stays drained, and `clean_up` returns it to rotation later.
             Some(effect) if may_run_data_checks(context, work, probe) => {
                 context.run_for_work(Effect::Data(effect))
             }
@@ -95,8 +101,12 @@ pub(super) fn drive_revert(
     }
 }
 
-/// Whether a revert runs the data checks that are due. Staging does not, because its plan is about
-/// to restart the node, and a node that has served can no longer be restored without consent.
+/// Whether a revert may run the data action that is due. The database must be healthy, and must not be
+/// known to lack data.
+///
+/// Work that only stages (downloads) a binary leaves a due `Compare` alone. Passing it would let
+/// clients write just before the plan restarts the node, and a restore would then lose those writes and
+/// need the operator's consent.
 fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
     let is_staging = matches!(work.intent.goal, Goal::Stage { .. });
     probe.database.healthy
@@ -104,8 +114,9 @@ fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) 
         && !(is_staging && data_checks::is_comparison_due(context))
 }
 
-/// Reinstalls the running binary if this agent replaced the installed one. An external change
-/// is never overwritten here.
+/// Reinstalls the running binary if this agent has replaced the installed one. The `Prepare` part
+/// copies the running binary to the prepared file, and the `Swap` part renames that file. A file that
+/// an operator has installed, without a swap by this agent, is left alone.
 fn reinstall_running_binary(
     context: &mut StepContext,
     part: RevertPart,
@@ -132,7 +143,8 @@ fn reinstall_running_binary(
             timeout: deadlines.backup,
         });
     }
-    // No permit covers a revert, so there is no lease to expire.
+    // An update must swap before its permit expires. A revert needs no permit, so this swap has no
+    // deadline.
     context.run_for_work(Effect::Swap {
         digest: running,
         not_after_ms: None,
@@ -140,10 +152,11 @@ fn reinstall_running_binary(
     })
 }
 
-/// After a swap, tells the supervisor that the database should be running.
+/// After a swap, tells the process manager that the database should be running, by requesting a start
+/// of the binary that already runs.
 ///
-/// An earlier stop may have had no effect on the process. It would remain the supervisor's
-/// desired state, and the database would stay down after its next exit.
+/// The work may have requested a stop that the process ignored. The manager would still want the
+/// database stopped, and would leave it down after its next exit.
 fn resume_supervisor(context: &mut StepContext) -> Flow {
     if !context.ledger.binaries.swapped {
         return context.next_part();
@@ -177,8 +190,9 @@ fn handle_revert_failure(context: &mut StepContext, work: &Work) -> Flow {
 /// Makes the node ready and reports the answer.
 fn finish_revert(context: &mut StepContext, work: &Work, answer: Option<&IntentResult>) -> Flow {
     let answer = match answer {
-        // These answers claim a healthy database, but were chosen before the revert. Check
-        // again, because the log treats such an answer with an unhealthy database as a failure.
+        // These answers claim a healthy database, but were chosen before the revert. Check again,
+        // because the cluster treats such an answer from an unhealthy node as a failure. If the claim
+        // no longer holds, return the grant instead.
         Some(
             IntentResult::AlreadyOnTarget
             | IntentResult::RolledBack { .. }
@@ -207,8 +221,9 @@ fn finish_revert(context: &mut StepContext, work: &Work, answer: Option<&IntentR
     Flow::Continue
 }
 
-/// Runs when there is no unfinished work. Removes any prepared file and returns a healthy
-/// database to rotation.
+/// Runs when there is no unfinished work, and starts at most one action per call. It starts an
+/// abandoned database, removes any prepared file, and returns a healthy database to rotation. If the
+/// node is already in rotation or cannot return, it saves a copy of the last good binary.
 pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     if let Some(flow) = start_abandoned_database(context, probe) {
         return flow;
@@ -216,8 +231,8 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     if context.ledger.binaries.prepared.is_some() {
         return context.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
     }
-    // In an unfinished hard fork, this node may be the only one on its release, so it must not
-    // serve.
+    // A hard fork switches all nodes at once, because its two releases must not serve together. If one
+    // is unfinished, this node may be the only one on its release, so it must not serve.
     let must_stay_drained = isolation::is_in_unresolved_hard_fork(context);
     let is_clean = !context.ledger.rotation.is_out() && data_checks::due_effect(context).is_none();
     if must_stay_drained || is_clean || !probe.database.healthy {
@@ -240,7 +255,9 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
 /// Whether a healthy node whose update has failed must stay out of rotation, because the leader may
 /// still roll it back.
 fn awaits_rollback(context: &StepContext, probe: &HealthProbe) -> bool {
-    // A database that came back unaided may fail again, so it must also stay healthy for that long.
+    // `ROLLBACK_GRACE` runs from the reported failure, or from a later time. If the database was
+    // started on request, that time is the daemon's start. If the manager restarted it after a crash,
+    // it may crash again, so that time is when it became healthy.
     let healthy_from_ms = if probe.manager.started_on_request {
         context.memory.started_ms
     } else {
@@ -256,8 +273,8 @@ fn awaits_rollback(context: &StepContext, probe: &HealthProbe) -> bool {
 /// Starts the database, once, if it is down after a failed update or rollback whose plan has
 /// ended.
 ///
-/// A database can ignore a stop, which fails the work, and then crash much later. The
-/// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
+/// A database can ignore a stop, which fails the work, and then crash much later. Its process manager
+/// was told to stop it and no plan covers the node, so it would otherwise stay down.
 fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
     let is_abandoned = context.ledger.has_failed_after_commit_point()
         && !permits::is_plan_active(context)
@@ -272,6 +289,7 @@ fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> O
         return None;
     }
     let digest = probe.database.installed?;
+    // Never start an unknown binary, or one whose start would restore a copy that lacks later writes.
     if !context.ledger.startable_binaries().contains(&digest)
         || data_loss::start_loses_writes(context, digest)
     {
@@ -308,7 +326,8 @@ pub(super) fn handle_cleanup_result(
         (Effect::Data(DataEffect::Compare), Err(_)) => {
             context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
         }
-        // The data could not be copied or restored yet, so the database was not started.
+        // A full disk prevented the copy or restore that precedes the start. The database never ran, so
+        // this does not use up its one start.
         (Effect::Start { .. }, Err(failure)) if failure.kind == FailureKind::DiskFull => {
             context.memory.cleanup.restarted_for = None;
             context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);

@@ -1,9 +1,16 @@
 //! The `Swapping` and `Restarting` steps: obtain the restart permit, rename the new binary into
 //! place, stop the old process and start the new one.
 //!
-//! Using the restart permit for the rename is the update's commit point: from then on, the work
-//! either runs to its reported result or is rolled back. A *permit* is a short lease from the leader,
-//! which grants it only if its safety checks pass. In a *hard fork*, all nodes stop before any starts.
+//! - The *work* is the host's current update or rollback, and its *target* is the binary that it
+//!   installs. Each step consists of *parts*, and the ledger records the current part.
+//! - A *permit* is a short lease from the leader, which grants it only if its safety checks pass.
+//! - The rename under the restart permit is the *commit point*. Before it, the work can *revert*: the
+//!   node returns to rotation unchanged. After it, the work runs to its reported result or is rolled
+//!   back.
+//! - The *prepared file* is the copy of the target that waits beside the install path for the rename.
+//! - A peer's *baseline* is the time at which it last saw the old process. The later `Rejoining` step
+//!   waits until the peers have seen the node after that time.
+//! - In a *hard fork*, all nodes stop before any starts.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -41,19 +48,22 @@ pub struct Restart {
     /// The binary that was using the data when the work first reached its commit point.
     #[serde(default, rename = "ran")]
     pub previous_binary: Option<Digest>,
-    /// In a rollback, the binary to reinstall if the target does not start. See `fallback`.
+    /// In a rollback, the binary to reinstall if the target does not start, so that the node does not
+    /// stay down.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub working_binary: Option<Digest>,
     /// How the data is protected during the restart. `None` until `DataEffect::Protect` has run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protection: Option<Protection>,
-    /// Set once a rollback resorts to a start without the firewall rules. See `fence`.
+    /// The firewall rules that shut clients out during a restart may themselves keep the database from
+    /// starting. A rollback whose start has failed therefore makes a last attempt without them. This is
+    /// set from then on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_attempt: Option<LastAttempt>,
 }
 
-/// Installs the new binary: verifies the prepared file in this daemon process, obtains the restart
-/// permit and renames the file.
+/// Runs the `Swapping` step: verifies the prepared file, obtains the restart permit and renames the
+/// file. The verification is remembered only in memory, so a restarted daemon repeats it.
 pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let Some(target_digest) = work.target_digest() else {
         return Flow::Wait;
@@ -83,9 +93,9 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
         context.update_work(|work| work.permit_attempt = None);
         return drain::prepare(context, work, target_digest);
     }
-    // Wait for the load balancers, or the stop could fail client requests. A
-    // previous daemon may have crashed before load balancers noticed the drain, or the database
-    // may be up again.
+    // Wait until the load balancers have noticed the drain, or the stop could fail client requests. The
+    // drain normally waits for that, but not if the daemon crashed meanwhile, or if the database was
+    // down then and has come back.
     let grace = BalancerWait::DrainGrace;
     if !probe.is_down()
         && !context.balancers_follow(work, context.ledger.rotation.unready_since_ms, grace)
@@ -107,8 +117,9 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
     }
 }
 
-/// Continues after the daemon restarted or the permit's lease expired during the swap. If the rename did
-/// not happen, the permit is unused and a new one is needed.
+/// Continues a swap that was interrupted by a restart of the daemon or by the expiry of the permit. A
+/// new probe shows whether the rename happened. If it did not, the work returns to before its commit
+/// point, and needs a new permit.
 fn resume_swap(context: &mut StepContext, target_digest: Digest) -> Flow {
     let Some(probe) = context.fresh_probe() else {
         return Flow::Wait;
@@ -125,8 +136,12 @@ fn resume_swap(context: &mut StepContext, target_digest: Digest) -> Flow {
     Flow::Continue
 }
 
-/// Passes the commit point: records the swap in the ledger, then renames within the permit's
-/// lease.
+/// Passes the commit point: records the swap in the ledger, and then renames the file before the permit
+/// expires at `not_after_ms`.
+///
+/// Three last checks come first. The work reverts if it is the rollback of an unhealthy node that has
+/// since recovered, or if the database has become its replication group's primary. It fails if that
+/// group does not accept the target's version.
 fn commit_swap(
     context: &mut StepContext,
     work: &Work,
@@ -166,12 +181,14 @@ fn commit_swap(
     context.run_for_work(Effect::Swap {
         digest: target_digest,
         not_after_ms: Some(not_after_ms),
+        // A locked binary is installed without execute permission, so the process manager cannot start
+        // it early.
         locked: context.work().is_some_and(Work::must_stay_down),
     })
 }
 
-/// Restarts the database: stops the old process, asks peers when they last saw it (the baseline
-/// for `Rejoining`), and starts the new process.
+/// Runs the `Restarting` step: stops the old process, asks the peers for their baselines, and starts
+/// the new process.
 pub(super) fn drive_restarting(
     context: &mut StepContext,
     work: &Work,
@@ -217,9 +234,11 @@ pub(super) fn drive_restarting(
     }
 }
 
-/// Whether a rollback must repeat its stop, because another binary was started while the daemon was down
-/// between the stop and the start. That can be the release, if the service starts a file that other nodes
-/// share. The process may have taken writes, so the data checks repeat too.
+/// Whether a rollback must repeat its stop, because the wrong binary is running.
+///
+/// If the daemon goes down between the stop and the start, the process manager may start another binary
+/// than the target. For example, it may start the failed release from a file that other nodes share.
+/// That process may have accepted writes, so the caller also repeats the data checks.
 fn must_stop_again(
     context: &StepContext,
     work: &Work,
@@ -228,15 +247,19 @@ fn must_stop_again(
 ) -> bool {
     let part = RestartPart::from(work.progress.part);
     let is_after_stop = matches!(part, RestartPart::AskPeers | RestartPart::Start);
-    // Without this limit, a manager that always starts another binary would cause endless stops.
+    // Repeat the stop only if no action has completed since this daemon started. Without that limit, a
+    // manager that always starts another binary would cause endless stops.
     let has_run_no_effect = Some(context.memory.changed_ms) == context.memory.started_ms;
     let runs_other = probe.database.digest.is_some_and(|it| it != target);
     let is_installed = probe.database.installed == Some(target);
+    // In a hard fork or a restore from a database backup, the node may not change its binary on its
+    // own.
     let is_own_rollback = work.is_rollback() && work.is_independent();
     is_own_rollback && is_after_stop && has_run_no_effect && is_installed && runs_other
 }
 
-/// Stops the old process. A failed stop is ignored if the database is down anyway.
+/// Stops the old process, after any data checks that are still due (`protection`). A failed stop is
+/// ignored if the database is down anyway.
 fn stop(
     context: &mut StepContext,
     work: &Work,
@@ -249,8 +272,9 @@ fn stop(
         return flow;
     }
     if let Some(failure) = &work.progress.failure {
-        // The failure may be that of the repeated data checks. Without their decision, the target would
-        // start on files that another binary has written.
+        // The failure may come from the repeated data checks and not from the stop. Continue only if
+        // those checks have decided or are disabled. Otherwise the target would start unchecked on
+        // files that another binary has written.
         let is_decided =
             work.restart.protection.is_some() || work.intent.checked_policy().is_none();
         return match context.fresh_probe() {
@@ -269,15 +293,16 @@ fn stop(
         context.ledger.binaries.swapped = false;
         return work::enter(context, Step::Verifying);
     }
-    // Do not stop a healthy database before catching up with the log. The ledger may be an old
-    // copy that describes work that ended long ago.
+    // Do not stop a healthy database until this daemon has caught up with the Raft log. The ledger may
+    // have been restored from an old disk image, and describe work that ended long ago.
     if probe.database.healthy && !context.has_contact_since_start() {
         return Flow::Wait;
     }
     if let Some(flow) = drain::revert_if_recovered(context, work) {
         return flow;
     }
-    // The data checks have normally run already. `must_stop_again` makes them due again.
+    // The data checks normally run before the swap. They are due here only after `must_stop_again` has
+    // reset them.
     if let Some(flow) = data_checks::protect_data(context, work) {
         return flow;
     }
@@ -294,9 +319,11 @@ fn stop(
     })
 }
 
-/// Builds the operation that starts the database during recovery or cleanup. A release that was
-/// installed but never started still gets its data-directory copy, without which it could not
-/// be rolled back.
+/// Builds the action that starts the database outside the `Restarting` step, during a recovery or a
+/// cleanup.
+///
+/// If the work has installed this binary and never started it, the action includes the work's
+/// `data_copy`, without which the release could not be rolled back.
 pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
     let is_first_start =
         |work: &&Work| context.ledger.binaries.swapped && work.target_digest() == Some(digest);
@@ -306,18 +333,21 @@ pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
         launch_config: LaunchConfig::Previous { plan: None },
         copy: unstarted_work.and_then(Work::data_copy),
         restore: None,
+        // Start without the firewall rules if a recovery has already failed to start the earlier binary
+        // with them.
         steps_aside: context.ledger.is_restoring()
             && context.memory.recovery.stage == RestoreStage::FailedToStart,
         timeout: revert::deadlines(context).start,
     }
 }
 
-/// Starts the new process, with retries. A hard fork first waits for the start permit, so that
-/// the two versions never run together.
+/// Starts the new process, with retries. In a hard fork, it first waits for the start permit, which the
+/// leader grants once all nodes have stopped. The two versions therefore never run together.
 fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(failure) = &work.progress.failure {
-        // The data checks have refused the target, which no retry changes.
+        // If the data checks have refused the target, no retry can succeed. A rollback then records the
+        // binary that it has stopped, so that the host can start that one again.
         if failure.is_refusal {
             fallback::record_stopped_binary(context, work);
         }
@@ -333,14 +363,17 @@ fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow 
             PermitStatus::Expired { reason } if !work.is_rollback() => {
                 return failure::fail(context, Step::Restarting, Class::Unreachable, reason);
             }
-            // Start anyway, so that one unreachable host cannot keep the whole cluster down.
+            // A rollback starts without the permit, so that one unreachable host cannot keep the whole
+            // cluster down.
             PermitStatus::Expired { .. } => {}
         }
     }
     context.run_for_work(planned_start(work, target_digest))
 }
 
-/// Builds the operation that starts the work's target.
+/// Builds the action that starts the work's target. An update uses the configured arguments and
+/// environment, and a rollback uses those from before the plan. `steps_aside` removes the firewall
+/// rules for a `last_attempt`.
 pub(super) fn planned_start(work: &Work, target_digest: Digest) -> Effect {
     let deadlines = &work.intent.deadlines;
     Effect::Start {
@@ -404,11 +437,12 @@ impl Work {
             || self.intent.backup_to_restore.is_some()
     }
 
-    /// Returns the data-directory copy to make before the start, if any.
+    /// Returns the copy of the data directory that `roll --back-up-data` makes before the start, or
+    /// `None` if the plan does not ask for one.
     ///
-    /// A copy is labelled with the binary whose data it holds, and is restored when that binary
-    /// next starts. It is therefore never labelled with the update's target, whose next start would
-    /// discard later writes.
+    /// A copy is labeled with the binary whose data it holds, and is restored when that binary next
+    /// starts. The label is therefore never the update's target: each later start of the target would
+    /// restore the copy, and discard the writes since.
     pub fn data_copy(&self) -> Option<DataCopy> {
         let Goal::Update {
             target,

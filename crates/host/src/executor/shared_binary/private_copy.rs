@@ -26,15 +26,19 @@ use crate::shared_binary::problem::Problem;
 const REFRESH_WAIT: Duration = Duration::from_secs(5);
 
 impl Executor {
-    /// Stores a probe as the latest one, and returns it. If the database runs another binary than its
-    /// private copy, the copy is refreshed first. `status` would otherwise advise a roll to that
-    /// outdated copy.
+    /// Stores a health probe as the latest one, and returns it.
+    ///
+    /// If no plan is working on the node and the running binary differs from the private copy, this
+    /// also refreshes the copy and corrects the probe. `aegis-updates status` would otherwise advise a
+    /// roll to the outdated copy.
     pub(in crate::executor) async fn record_probe(&self, mut probe: HealthProbe) -> HealthProbe {
         self.latest.send_modify(|it| it.probe = Some(probe.clone()));
         let (running, installed) = (probe.database.digest, probe.database.installed);
         let runs_other_binary = running.is_some() && running != installed;
+        // Only a node with a shared file has a `follower`.
         if self.follower.is_some() && runs_other_binary && self.latest.borrow().is_idle() {
-            // This calls `refresh_copy`. It also runs every second, and a failure is logged then.
+            // `follow_shared` calls `refresh_copy`. Its error can be ignored here, because a periodic
+            // task repeats the call every second and logs any failure.
             let _ = timeout(REFRESH_WAIT, self.follow_shared()).await;
             probe.database.installed = self.installed().await.unwrap_or(installed);
             self.latest.send_modify(|it| it.probe = Some(probe.clone()));
@@ -43,12 +47,16 @@ impl Executor {
     }
 
     /// Copies the running binary over the private copy, if the database was started from the shared
-    /// file. If that would undo a plan's upgrade, it keeps the copy and returns a problem instead.
+    /// file. `history` is the daemon's stored record of that file.
+    ///
+    /// If the running binary is older than the one that a plan has installed, copying it would undo the
+    /// upgrade. The private copy then stays, and an idle node returns `Problem::OlderStart`.
     pub(super) async fn refresh_copy(
         &self,
         history: &History,
     ) -> Result<Option<Problem>, DataError> {
-        // An action may be working on the files beside the install path.
+        // If the lock is taken, a step of an update is changing the files beside the install path. The
+        // next call tries again.
         let Ok(files_lock) = self.prepared_binary.clone().try_lock_owned() else {
             return Ok(None);
         };
@@ -64,14 +72,15 @@ impl Executor {
             Ok(Some(process)) if process.digest == running.digest => process.identity.pid,
             _ => return Ok(None),
         };
-        // Even if the service names the private copy, a wrapper script that has been running since
-        // before that change still starts the shared file.
+        // Continue only if the process runs the shared file, or the process manager is configured to
+        // start that file. Both are checked, because a long-running wrapper script can still start the
+        // shared file after the configuration was pointed at the private copy.
         let shared = self.paths.install.shared();
         let runs_shared_file = shared.is_some_and(|it| proc::executes(pid, it));
         if !runs_shared_file && !self.needs().await?.starts_shared {
             return Ok(None);
         }
-        // A plan installed the copy if the cluster knows its version.
+        // The cluster knows the version of the private copy only if a plan has installed that copy.
         let planned = latest.installed().and_then(|it| self.link.version_of(it));
         if planned.is_some_and(|version| is_below(&running.version, &version)) {
             return Ok(latest.is_idle().then_some(Problem::OlderStart));
@@ -79,7 +88,7 @@ impl Executor {
         tracing::info!(version = running.version, "updating the private copy");
         let path = self.paths.install.program().to_owned();
         let copied = run_blocking(move || {
-            // The copy continues if this future is dropped, so it owns the lock.
+            // The blocking task continues if this future is dropped, so the task must own the lock.
             let _files_lock = files_lock;
             install_running_binary(pid, &path)
         });
@@ -87,8 +96,11 @@ impl Executor {
     }
 }
 
-/// Returns the running binary, if its version is known. A starting database changes its files before
-/// it reports a version, so until then the version recorded for the shared file stands in.
+/// Returns the running binary, if its version is known.
+///
+/// A starting database changes its data files before it can report a version, so the refresh must not
+/// wait for that report. If the process runs the shared file's last recorded content
+/// (`history.followed`), the version from that record is used.
 fn running_binary(latest: &Latest, history: &History) -> Option<Binary> {
     let shared = history.followed.clone();
     let shared = shared.filter(|it| latest.running_digest() == Some(it.digest));

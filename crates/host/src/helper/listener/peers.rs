@@ -1,11 +1,16 @@
-//! The listener's HTTP server. While the database is down or restarting, firewall rules *divert*
-//! the connections from its peers' addresses here. Each request is handled by its kind:
+//! The HTTP server of the listener, the process that stands in for the database during a restart.
+//!
+//! While the database is down or restarting, firewall rules *divert* the connections from its peers'
+//! addresses to this server. The server stores the peers' writes in a queue, and the listener *replays*
+//! them to the database afterwards. `upstream` is the client that forwards a request to the database.
+//! Each request is handled by its kind:
 //!
 //! | Request | Handling |
 //! |---|---|
-//! | A peer's replicated SQL statement | Stored for the replay, or forwarded if nothing is being stored |
-//! | A peer's heartbeat, or a daemon's probe | Forwarded at once, so that it sees the real state of the database |
-//! | A request of a client that shares a peer's address | Waits until the database serves again (`waiting`) |
+//! | A peer's replicated SQL statement | Stored for the replay, or forwarded if there is no queue |
+//! | A peer's heartbeat, or a daemon's probe | Forwarded at once, to show the database's real state |
+//! | Another caller's `/health` request | Repeated until the database responds |
+//! | Any other request, from a client that shares a peer's address | Waits until the database serves again |
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -35,13 +40,15 @@ use super::{Control, Listener, ListenerSettings, POLL_INTERVAL, RETRY_PAUSE};
 
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
-/// A health check rarely has a body, and waits in memory.
+/// The body of a waiting health check is kept in memory. Such a request rarely has one, so the limit is
+/// small.
 const HEALTH_BODY_MAX: usize = 16 << 10;
+/// The longest that a client may wait for a restart, plus 30 seconds for the response.
 const CONNECTION_TIMEOUT: Duration = Duration::from_millis(CLIENT_WAIT.0 + 30_000);
 const BACKLOG: u32 = 1024;
 
-/// Opens a socket for each address family in which a peer can reach the database. It is transparent
-/// (`IP_TRANSPARENT`), so it can accept connections that are addressed to the database.
+/// Opens a loopback socket for each address family in which a peer can reach the database. Each socket
+/// is transparent (`IP_TRANSPARENT`), so it can accept connections that are addressed to the database.
 pub(crate) fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> {
     let is_used = |loopback: &IpAddr| {
         let is_same_family = |address: &IpAddr| address.is_ipv4() == loopback.is_ipv4();
@@ -55,7 +62,8 @@ pub(crate) fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> 
             IpAddr::V4(_) => SockRef::from(&socket).set_ip_transparent_v4(true)?,
             IpAddr::V6(_) => SockRef::from(&socket).set_ip_transparent_v6(true)?,
         }
-        // A diverted connection has the database's port, and must not keep it from binding that.
+        // The local port of a diverted connection is the database's port. Without `SO_REUSEADDR`, such
+        // a connection would keep the restarted database from binding its port.
         socket.set_reuseaddr(true)?;
         socket.bind((loopback, 0).into())?;
         socket.listen(BACKLOG)
@@ -64,7 +72,8 @@ pub(crate) fn bind(settings: &ListenerSettings) -> io::Result<Vec<TcpListener>> 
     loopbacks.into_iter().filter(is_used).map(listen).collect()
 }
 
-/// Serves the diverted connections, and closes those that were made to the socket's own port.
+/// Serves the diverted connections. A connection that was made directly to the socket's own port was
+/// not meant for the database, and is closed.
 pub(crate) async fn accept(socket: TcpListener, listener: Arc<Listener>) {
     let is_diverted = |local: SocketAddr| local.port() == listener.settings.database.port();
     loop {
@@ -100,9 +109,11 @@ async fn serve(stream: TcpStream, listener: Arc<Listener>) {
     }
 }
 
-/// Returns once a restart has shut clients out for `REQUEST_GRACE`. A response that is still
-/// streaming must then be cut, or Aegis would not exit. It reads the control files, so it also
-/// notices a restart under a listener that has replaced this one.
+/// Returns once a restart has kept clients out for `REQUEST_GRACE`. `serve` then cuts off a response
+/// that is still streaming, because Aegis does not exit while a request is open.
+///
+/// This reads the control files that all listeners of the node share, and not this process's state. It
+/// therefore also notices a restart after a newer listener has replaced this one.
 async fn await_end_of_grace(control: &Control) {
     loop {
         sleep(RETRY_PAUSE).await;
@@ -137,7 +148,8 @@ async fn respond(
         // Unlike a closed connection, a 503 makes `curl --retry` try again.
         return Ok(response.unwrap_or_else(|| reply(StatusCode::SERVICE_UNAVAILABLE)));
     }
-    // If the database stays down, a read fails at once, because a proxy can repeat it elsewhere.
+    // The rules stop making clients wait if the database is not expected back soon. A read is then
+    // forwarded at once, so that it fails quickly and a proxy can repeat it on another node.
     if is_probe || (is_read && !listener.state.lock().await.rules.makes_clients_wait()) {
         return listener.upstream.send(request).await;
     }
@@ -153,8 +165,10 @@ async fn respond(
     forward_or_store(listener, request).await
 }
 
-/// Handles a replicated statement. It is stored if it must queue behind others or wait for a restart,
-/// or if the database cannot be reached.
+/// Handles a replicated statement. If there is no queue, the statement is forwarded, and is stored only
+/// if the database has certainly not applied it. If there is a queue, the statement is stored behind
+/// the earlier ones, unless the replay could not catch up and new writes may bypass the queue
+/// (`is_overtaking`).
 async fn forward_or_store(
     listener: &Arc<Listener>,
     request: Request<Body>,
@@ -163,7 +177,9 @@ async fn forward_or_store(
     let Ok(statement) = to_bytes(body, BODY_MAX).await else {
         return Ok(reply(StatusCode::PAYLOAD_TOO_LARGE));
     };
-    // The token is taken under the lock, so a restart that begins now waits for this write.
+    // A restart waits for every token in `forwarded_writes` before it raises the fence, which blocks
+    // all writes. The token is taken under the state's lock, so a restart that begins now cannot miss
+    // this write.
     let token = {
         let state = listener.state.lock().await;
         let may_forward = state.queue.is_none() || state.is_overtaking;
@@ -176,14 +192,16 @@ async fn forward_or_store(
             result => return result,
         }
     }
-    // A separate task, so that a peer that hangs up cannot interrupt a change of the rules.
+    // `store` may change the firewall rules. It runs as a separate task, so that a peer that
+    // disconnects cannot cancel it halfway.
     match tokio::spawn(store(listener.clone(), statement)).await {
         Ok(true) => Ok(reply(StatusCode::OK)),
         _ => Ok(reply(StatusCode::SERVICE_UNAVAILABLE)),
     }
 }
 
-/// Returns true once the statement is on disk and no later write can overtake it.
+/// Appends a statement to the queue. Returns true once the statement is on disk and no later write can
+/// overtake it.
 async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
     let mut state = listener.state.lock().await;
     // In standby, peers are diverted only while the database's port is closed. From the first
@@ -193,7 +211,8 @@ async fn store(listener: Arc<Listener>, statement: Bytes) -> bool {
             has_writes: true,
             ..Facts::default()
         };
-        // If the daemon has just ordered a restart, the main loop handles that.
+        // `Order::Stay` ignores any new order from the daemon, such as a restart. The listener's main
+        // loop handles those.
         let mode = next_mode(Mode::Standby, &Order::Stay, facts);
         if state.enter(mode, &listener.lease).await.is_err() {
             listener.control.note_refusal();

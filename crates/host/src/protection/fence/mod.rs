@@ -2,8 +2,9 @@
 //! restart, so that nothing writes while the data is copied and checked.
 //!
 //! The rules belong to the *listener*, a separate process that also stores the writes that peers
-//! replicate while the database is down. The daemon directs it through files (`Site::control`). The
-//! listener's `Terms` name who is kept out.
+//! replicate while the database is down. The daemon directs the listener through control files. `Site`
+//! holds this node's configuration and gives access to those files. The fence's `Terms` state whom the
+//! rules keep out, and can exempt a command of the process manager.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -36,13 +37,14 @@ use crate::helper::listener::{Obstacle, try_source};
 /// How long the listener may take to confirm new terms.
 const TERMS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the firewall problem that would lock the daemon itself out of the database at `host:port`
-/// during a fence. Returns `None` if there is none, or if the test is inconclusive.
+/// Returns the firewall problem that would lock the daemon itself out of the database at `address`
+/// (`host:port`) during a fence. Returns `None` if there is no problem, or if the test is inconclusive.
 ///
-/// The fence recognizes the daemon by a special source address, which the host's own firewall may
-/// block or translate.
+/// The fence lets the daemon through by its special source address, which the host's own firewall may
+/// block or translate. This function tests a connection from that address.
 pub async fn find_obstacle(address: &str) -> Option<Obstacle> {
     let settings = local_settings(address, None).await.ok()?;
+    // The rules would not keep clients from this database, so they cannot lock the daemon out either.
     if !settings.refuses_clients {
         return None;
     }
@@ -53,10 +55,13 @@ pub async fn find_obstacle(address: &str) -> Option<Obstacle> {
 pub struct FenceControl {
     site: Arc<Site>,
     state_file: Arc<StateFile>,
+    /// Manages the listener between restarts.
     standby: Arc<Standby>,
-    /// Whether the host is still working on a restart. `None` before the first `note_progress`.
+    /// Whether the host is still working on a restart, or has given up. `None` until the first report
+    /// of either.
     is_progressing: Mutex<Option<bool>>,
-    /// Why the last `review` kept the fence, and since when, in milliseconds after boot.
+    /// Why the fence is still up after the host has given up on a restart, and since when, in
+    /// milliseconds after boot. `failed_restart` sets it.
     cause: Mutex<Option<(FenceCause, u64)>>,
 }
 
@@ -71,9 +76,11 @@ impl FenceControl {
         }
     }
 
-    /// Fails if a fence would also lock the daemon out, so that it could not check the data.
+    /// Fails if a fence would block the daemon's source address too. The daemon could then not check
+    /// the data after the restart.
     pub(super) async fn check_source(&self) -> Result<(), DataError> {
-        // An obstacle matters only if the probe shows that this host can install the rules at all.
+        // An obstacle matters only if there will be a fence. `Job::ProbeListener` tests whether this
+        // host can install the firewall rules at all.
         if self.site.adapter.can_refuse_clients()
             && let Some(obstacle) = find_obstacle(&self.site.address).await
             && self.site.helper.run::<()>(Job::ProbeListener).await.is_ok()
@@ -88,30 +95,33 @@ impl FenceControl {
         self.site.control().shuts_clients_out()
     }
 
-    /// Whether a restart is expected to omit the pauses in which a load balancer notices a drain.
-    /// It does if clients will wait at the fence, and the node is known to have no balancer.
+    /// Whether a restart is expected to omit the pauses that give a load balancer time to notice a
+    /// drain. The pauses are omitted if clients will wait at the fence, and no balancer polls this node
+    /// or is known to move its clients away.
     pub(crate) fn skips_balancer_waits(&self) -> bool {
         let readiness = &self.site.readiness;
         self.makes_clients_wait() && readiness.has_no_balancer() && !readiness.is_followed()
     }
 
-    /// Whether a restart will have a fence at which clients wait. A database that cannot count its
-    /// data is restarted without one.
+    /// Whether a restart will have a fence at which clients wait. The fence protects the comparison of
+    /// record counts, so a database whose records cannot be counted is restarted without a fence.
     pub(super) fn makes_clients_wait(&self) -> bool {
         let state = self.state_file.published();
         let is_uncountable = state.is_some_and(|it| it.records.is_uncountable());
         self.site.clients_wait && self.site.adapter.can_refuse_clients() && !is_uncountable
     }
 
-    /// Whether the check after the restart failed only because the database refused to serve some
-    /// data. That data may still be there, as in a vault that is sealed.
+    /// Whether the data check after the restart failed only because the database refused access to some
+    /// data. That data may still exist: for example, a sealed vault returns no secrets until an
+    /// operator enters its passphrase.
     pub(crate) async fn lacks_only_access(&self) -> bool {
         let state = State::load(&self.site.helper).await.ok();
         let restart = state.as_ref().and_then(|it| it.records.restart());
         restart.is_some_and(|it| !it.missing().is_empty() && it.lacks_only_access())
     }
 
-    /// Changes who is kept out, and waits until the listener has changed its rules or has exited.
+    /// Sends new terms to the listener, and waits until the listener has changed its rules or has
+    /// exited.
     async fn change_terms(&self, terms: Terms) -> Result<(), DataError> {
         let control = self.site.control();
         control.set_terms(&terms)?;

@@ -1,6 +1,6 @@
-//! Encrypts the *exports*, the files that carry the database's secrets across a restart. It uses
-//! AES-256-GCM, with a key outside `node.data_dir`, so that a backup of that directory reveals no
-//! secret.
+//! Encrypts the *exports*, the files that keep the database's secrets across a restart, with
+//! AES-256-GCM. The exports are stored in `node.data_dir`, the daemon's own directory. The key is
+//! stored outside it, so that a backup of that directory reveals no secret.
 //!
 //! The key is a file on the same host, so this does not protect a stolen disk. No code replaces or
 //! deletes a key, because an export may still need it. `docs/runbooks/read_export.py` reads the
@@ -18,17 +18,20 @@ use base64::engine::general_purpose::STANDARD;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-/// The directory beside `node.data_dir` that the packaged unit creates. The daemon never creates it,
-/// because in a container it would not be on a volume.
+/// The name of the key directory beside `node.data_dir`. The packaged systemd unit creates it. The
+/// daemon never does, because in a container the directory would be outside the volume, and the key
+/// would be lost with the container.
 const KEY_DIRECTORY: &str = ".aegis-updates-keys";
 const KEY_BYTES: usize = 32;
 
 /// Where a node stores the key for its next export.
 #[derive(Debug, Clone)]
 pub(crate) struct ExportKey {
-    /// In `KEY_DIRECTORY`. It is used if that directory exists and the key can be read or created.
+    /// The key file in `KEY_DIRECTORY`. It is used if that directory exists and the key can be read or
+    /// created.
     preferred: PathBuf,
-    /// Beside the database's binary. Every daemon that can install a release can write there.
+    /// The key file beside the database's binary. Every daemon that can install a release can write
+    /// there.
     fallback: PathBuf,
 }
 
@@ -55,7 +58,7 @@ impl ExportKey {
         }
     }
 
-    /// Creates the key if it is missing.
+    /// Encrypts `document` as JSON. Creates the key first if there is none.
     pub(crate) fn encrypt(&self, document: &impl Serialize) -> Result<Encrypted, DataError> {
         let (key_file, key) = self.load()?;
         let failed = || DataError::failed("cannot encrypt the export");
@@ -69,14 +72,16 @@ impl ExportKey {
         })
     }
 
-    /// Returns the first usable key and its path.
+    /// Returns the preferred key if it is usable, and otherwise the fallback key, together with the
+    /// key's path.
     fn load(&self) -> Result<(&Path, RandomizedNonceKey), DataError> {
         if let Ok(key) = load_or_create(&self.preferred) {
             return Ok((self.preferred.as_path(), key));
         }
         match load_or_create(&self.fallback) {
             Ok(key) => Ok((self.fallback.as_path(), key)),
-            // A retry cannot fix a directory that is not writable, or a damaged key (no OS error).
+            // `unavailable` tells the caller not to retry. A retry cannot fix an unwritable directory
+            // or a damaged key, which is the only failure without an OS error code.
             Err(error) if error.is_not_writable() || error.source.raw_os_error().is_none() => {
                 Err(DataError::unavailable(files::describe(error)))
             }
@@ -86,6 +91,8 @@ impl ExportKey {
 }
 
 impl Encrypted {
+    /// Decrypts the document. A missing key, a wrong key and a damaged document all return
+    /// `ExportKeyLost`.
     pub(crate) fn decrypt<T: DeserializeOwned>(&self) -> Result<T, DataError> {
         let key = files::read_if_present(&self.key_file)?;
         let document = key.and_then(|key| self.decrypt_with(&key));
@@ -108,16 +115,19 @@ fn load_or_create(path: &Path) -> Result<RandomizedNonceKey, files::Error> {
     if files::read_if_present(path)?.is_none() {
         create(path)?;
     }
-    // The key must be durable before its export, also if the process that created it was killed.
+    // The key must be on disk before any export that it encrypts. Sync even an existing key, because
+    // the process that created it may have been killed before its own sync.
     files::sync_parent(path)?;
     let bytes = files::read_if_present(path)?.unwrap_or_default();
     RandomizedNonceKey::new(&AES_256_GCM, &bytes)
         .map_err(|_| io_context("use the key", path)(io::ErrorKind::InvalidData.into()))
 }
 
-/// Creates a random key, unless one exists. The daemon and the export at a shutdown may both do
-/// this at once. Unlike a rename, a hard link fails if its target exists, so both use the first
-/// key.
+/// Creates a random key at `path`, unless one exists.
+///
+/// The daemon and the separate process that exports at a shutdown may call this at the same time. The
+/// key is put in place with a hard link, which fails if its target exists. Both processes therefore use
+/// the first key, whereas a rename would overwrite it.
 fn create(path: &Path) -> Result<(), files::Error> {
     let mut bytes = [0; KEY_BYTES];
     let filled = aws_lc_rs::rand::fill(&mut bytes).map_err(io::Error::other);

@@ -1,18 +1,18 @@
-//! Carries the secrets in Aegis's vault, and the settings of its shield (its request filter),
-//! across a restart, which forgets them. The host *exports* them to an encrypted file, and
-//! *imports* them into the next process. The stored `Carry` records what was exported, and whether
-//! its import is due.
+//! Keeps the secrets in Aegis's vault, and the settings of its shield (its request filter), across a
+//! restart, which erases both. The host *exports* them to an encrypted file, and *imports* them into
+//! the next process. The `Carry`, a record in the host's state, notes what was exported and whether its
+//! import is due.
 //!
 //! The secrets are exported at three moments, and at no other:
 //!
-//! | When | Trigger | Code |
-//! |---|---|---|
-//! | A plan is about to stop the database | `procedure::protect`, once clients are shut out | `Secrets::export` |
-//! | An operator drains the node, or the vault changes during that drain or while a plan keeps its export | `protection::reboot`, and `CarryStep::RenewExport` | `Secrets::export` |
-//! | systemd is about to stop the database outside a plan | The unit that `stop_unit` creates | `stop_export` |
+//! - A plan has shut clients out, and is about to stop the database. It calls `Secrets::export`.
+//! - An operator drains the node, which also calls `Secrets::export`. The export is *renewed* (made
+//!   again) if the vault changes during that drain, or while a plan keeps the export on disk.
+//! - systemd is about to stop the database outside a plan. The *stop unit*, an extra systemd unit, then
+//!   writes a separate file, the *stop export* (`stop_export`).
 //!
-//! Each needs `database.carry_secrets`, a login and an unsealed vault. (A *sealed* vault returns no
-//! secret until an operator enters its passphrase.) The last one also needs
+//! Every export needs the setting `database.carry_secrets`, a login and an unsealed vault. (A *sealed*
+//! vault returns no secret until an operator enters its passphrase.) The stop export also needs
 //! `database.export_at_shutdown`, and omits secrets that Aegis keeps in its own files.
 //!
 //! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if
@@ -55,11 +55,11 @@ use super::site::Site;
 use super::state::State;
 use super::state_file::{StateFile, StateGuard};
 
-/// Records the secrets that the running process has had, so that a repeated import does not bring
-/// back one that a client has deleted.
+/// The file that records which secrets were already imported into the running process. A repeated
+/// import skips those, so it does not bring back a secret that a client has deleted since.
 const PROGRESS_FILE: &str = "imported";
 
-/// Owns the export's files, and the unit that writes one at a shutdown.
+/// Owns the export's files and the stop unit.
 pub struct Secrets {
     site: Arc<Site>,
     state_file: Arc<StateFile>,
@@ -67,9 +67,11 @@ pub struct Secrets {
     stop_unit: Option<StopUnit>,
     /// Why the last import failed, unless it was only interrupted.
     last_refusal: Mutex<Option<DataError>>,
-    /// The result of the last `check_key`.
+    /// The error from the last `check_key`, if the export's key is lost.
     lost_key: Mutex<Option<DataError>>,
+    /// The names of the secrets that a restart has lost, for `doctor`.
     lost_names: LostNames,
+    /// Notices if the database stops accepting the login that an export needs.
     login: LoginWatch,
 }
 
@@ -98,8 +100,9 @@ impl Secrets {
         self.stop_unit.is_some()
     }
 
-    /// Writes the running database's secrets and settings to the export file, and returns what it
-    /// holds and lacks. `ExportMode::Probe` only finds that out. Implements `DataHost::export`.
+    /// Writes the running database's secrets and settings to the export file. Returns what was
+    /// exported, and what could not be. `ExportMode::Probe` returns the same report without writing
+    /// anything. Implements `DataHost::export`.
     pub(super) async fn export(
         &self,
         state: &StateGuard<'_>,
@@ -110,18 +113,20 @@ impl Secrets {
         }
         let aegis = self.site.adapter.as_aegis()?;
         let helper = &self.site.helper;
-        // A fence means that a plan has shut out the clients and is about to stop the database.
-        // That stop needs no second export by the shutdown unit.
+        // A fence (firewall rules that shut clients out) means that a plan is about to stop the
+        // database. This export covers that stop, so the stop unit must not make a second one.
         if let Some(unit) = &self.stop_unit
             && self.site.control().fence().is_some()
         {
             unit.disarm();
         }
-        // Check now for an export from a stop by systemd. One that appears during this export is
-        // newer, and must stay.
+        // This export replaces only a stop export that exists already. A stop export that appears later
+        // is newer than this one, and must stay.
         let replaces_stop_export = stop_export::path(helper).exists();
         let carry = state.records.carry();
-        // A renewal can follow each change of the vault, and Aegis limits the rate of logins.
+        // An export normally logs in again, to prove that the import will be able to log in too. A
+        // renewal reuses the session, because it can follow each change of the vault, and Aegis limits
+        // the rate of logins.
         let is_renewal = mode == ExportMode::Replace
             && state.records.restart().is_none()
             && !carry.export().is_empty();
@@ -130,6 +135,9 @@ impl Secrets {
             false => Login::Repeat,
         };
         let vault = read_vault(aegis, mode, login).await?;
+        // `Carried` is the content of an export file. If the earlier file's key is lost, the file is
+        // replaced only if its secrets are no longer needed. Otherwise it stays, and they are reported
+        // as unreadable. `vault.1` lists what the vault has not returned.
         let earlier = Carried::read(helper).await;
         let earlier = match Carried::or_obsolete(earlier, carry, &vault.1) {
             Err(why @ DataError::ExportKeyLost { .. }) => {
@@ -155,8 +163,8 @@ impl Secrets {
         Ok(exported)
     }
 
-    /// Imports these `parts` of the export into the running database, and returns what it has
-    /// imported. Implements `DataHost::import`.
+    /// Imports the export into the running database, and returns what was imported. `parts` selects the
+    /// secrets, the shield's settings or both. Implements `DataHost::import`.
     pub(super) async fn import(
         &self,
         state: &StateGuard<'_>,
@@ -183,10 +191,12 @@ impl Secrets {
                 }
                 result => result.map(drop),
             };
-            // The leader must learn of a sealed vault before it takes the next node.
+            // Record the result now, because the leader must learn of a sealed vault before it updates
+            // the next node.
             self.record_import_result(&imported);
-            // Stop at any error, except for a sealed vault during a planned restart. That node may
-            // return to rotation while it is sealed, and needs its shield's settings by then.
+            // Return any error now, except for a sealed vault during a planned restart. Such a node may
+            // return to rotation while it is sealed, so the shield's settings are imported before that
+            // error is returned.
             if imported != Err(DataError::sealed()) || state.records.restart().is_none() {
                 imported.clone()?;
             }
@@ -196,6 +206,8 @@ impl Secrets {
         if parts.has_settings
             && let Err(why) = aegis.import_shield(carried.shield, unix_ms()).await
         {
+            // A later attempt may succeed after an interruption or a failed login. Any other error is a
+            // refusal of the settings, which are then left out of the result.
             if why.is_interruption() || why.is_login() {
                 return Err(why);
             }
@@ -205,8 +217,8 @@ impl Secrets {
         imported.map(|()| parts)
     }
 
-    /// Returns what earlier attempts have imported into the running process, even before a daemon
-    /// restart.
+    /// Returns the record of what earlier attempts have imported into the running process. The record
+    /// is a file, so it survives a restart of the daemon.
     async fn import_progress(&self, state: &StateGuard<'_>) -> ImportProgress {
         let Some(run) = state.running().and_then(run_of) else {
             return ImportProgress::default();
@@ -227,7 +239,8 @@ impl Secrets {
         carried::remove(paths(&self.site.helper)).await
     }
 
-    /// Continues from the export that a stop by systemd has left, if there is one.
+    /// Takes over the stop export, if there is one, so that it is imported like an export that the
+    /// daemon has made.
     pub(super) async fn adopt_stop_export(
         &self,
         state: &mut StateGuard<'_>,
@@ -242,8 +255,8 @@ impl Secrets {
         *self.last_refusal.locked() = refusal.cloned();
     }
 
-    /// Finds out whether the export can be decrypted, so that `status` reports a lost key before an
-    /// import needs it. Also refreshes what `add_status` reports.
+    /// Checks that the export can be decrypted, so that `aegis-updates status` reports a lost key
+    /// before an import needs it. Also refreshes `lost_names` and `login`, which `add_status` reports.
     async fn check_key(&self) {
         let failure = Carried::read(&self.site.helper).await.err();
         let lost_key = failure.filter(|why| matches!(why, DataError::ExportKeyLost { .. }));
@@ -269,7 +282,8 @@ impl Secrets {
         })
     }
 
-    /// Describes the exported secrets that the database lacks, or could not get back.
+    /// Describes why an import that is due has failed. If none has, describes any exported secrets that
+    /// were not imported because an application had already set newer values.
     pub(crate) fn import_problem(&self) -> Option<String> {
         match self.import_refusal() {
             Some(why) if why == DataError::sealed() => Some(AWAITS_UNSEALING.to_owned()),
@@ -280,7 +294,8 @@ impl Secrets {
         }
     }
 
-    /// Describes an import that clients do not wait for, because no plan has restarted the database.
+    /// Returns a warning while an import is due after a restart outside a plan. Such a restart does not
+    /// shut clients out, so they can request a secret before it is imported.
     pub(crate) fn describe_due_import(&self) -> Option<String> {
         let state = self.state_file.published()?;
         let carry = state.records.carry_between_restarts()?;
@@ -351,7 +366,9 @@ fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
     aegis::written_unix_ms(inspector(data_dir)?)
 }
 
-/// Describes the vault of a database with this data directory. Fails if the daemon's sandbox hides it.
+/// Reads from the vault's files in `data_dir` when a process last stored secrets, or stored an empty
+/// vault. `run` identifies the running process. Fails if the daemon's systemd sandbox hides the
+/// directory.
 pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryState> {
     let inspect = inspector(data_dir)?;
     Ok(MemoryState {
@@ -361,8 +378,8 @@ pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryS
     })
 }
 
-/// Whether this daemon was running at that time. Before its start, any number of database processes
-/// may have come and gone, so a file from then does not show which one wrote it.
+/// Whether this daemon was already running at `at_unix_ms`. Before the daemon started, any number of
+/// database processes may have run, so an older file cannot be attributed to one of them.
 pub(super) fn is_witnessed(at_unix_ms: &u64) -> bool {
     let own = ProcessIdentity::from_pid(std::process::id()).and_then(run_of);
     own.is_some_and(|it| it.started_unix_ms <= *at_unix_ms)

@@ -1,8 +1,16 @@
-//! The part of the `RunMonitor` that concerns the secrets. It gathers the facts for `next_carry_step`,
-//! and adds to each step what only a real host needs: the stop unit, the secrets' names and the pacing.
+//! Looks after the database's secrets between planned restarts.
 //!
-//! The *holder* is the process whose exit loses the secrets. The *stop unit* exports them when systemd
-//! stops that process.
+//! Aegis loses the secrets in its vault when it exits. The host therefore *exports* them to an
+//! encrypted file, and *imports* them into the next process. Every second, the `RunMonitor` task gets
+//! `facts` from this module, lets the `node` crate choose a `CarryStep`, and passes that step to `run`.
+//!
+//! - The *holder* is the database process that has the secrets.
+//! - The `Carry` is the stored record of the holder, the export, and whether an import is due.
+//! - To *renew* the export is to make it again after the vault has changed.
+//! - The *stop unit* is a systemd unit that exports the secrets when systemd stops the holder. To *arm*
+//!   it is to create it for that process.
+//! - A `Session` holds the lock on the host's stored state. The steps of a plan take the same lock, so
+//!   this module skips its step if the lock is taken.
 
 use std::time::Duration;
 
@@ -23,30 +31,33 @@ use crate::protection::runs::running_holder;
 use crate::protection::session::Session;
 use crate::protection::state::State;
 
-/// An Aegis without users logs a warning for each request, so this cannot be much shorter.
+/// How often the export's key and the holder's secrets are checked. A check can send requests, and an
+/// Aegis without users logs a warning for each one, so a shorter interval would flood its log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a renewal in a plan may hold the state's lock, which a rollback needs.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(20);
-/// After a renewal in a plan, the next waits this many times its duration. A large vault that keeps
-/// changing would otherwise be read without a pause while it serves clients.
+/// The pause after a renewal in a plan, as a multiple of that renewal's duration. Without it, a large
+/// vault that keeps changing would be read continuously while the database serves clients.
 const RENEWAL_PAUSE_FACTOR: u32 = 2;
 
 pub(crate) struct SecretsUpkeep<'a> {
     protector: &'a Protector,
-    /// See `CarryFacts::is_export_from_stop`.
+    /// The stop unit made the export, and the host has not learned since then whether a plan is active.
     is_export_from_stop: bool,
     next_key_check: Instant,
     holder: HolderWatch,
 }
 
-/// What the host has seen of one process.
+/// The timers and observations for one holder. They are reset when the holder changes.
 #[derive(Default)]
 struct HolderWatch {
     process: Option<ProcessIdentity>,
     next_check: Option<Instant>,
     next_renewal: Option<Instant>,
-    /// The time of the vault's files when its names were last recorded.
+    /// When the vault's files had last been written, as of the last time that the secrets' names were
+    /// recorded.
     named_unix_ms: Option<u64>,
+    /// Counts the data of a database that has no data directory, and so loses everything at an exit.
     volatile: VolatileWatch,
 }
 
@@ -60,7 +71,8 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Returns the facts for the next step, or `None` if the host does not follow the secrets now.
+    /// Returns the facts from which the next step is chosen. Returns `None` if the database is not
+    /// Aegis, if its data is not checked, or if a planned restart is in charge of the secrets.
     pub(crate) async fn facts(&mut self, state: &State) -> Result<Option<CarryFacts>, DataError> {
         let site = &self.protector.site;
         if site.adapter.as_aegis().is_err() {
@@ -69,6 +81,8 @@ impl<'a> SecretsUpkeep<'a> {
         let Some(carry) = state.records.carry_between_restarts() else {
             return Ok(None);
         };
+        // If the stop unit has exported for a stop that then did not happen, delete that export. It
+        // could otherwise bring back a deleted secret much later.
         stop_export::discard_if_spared(&site.helper).await?;
         self.track(carry);
         self.gather_facts(state, carry).await.map(Some)
@@ -83,7 +97,8 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Carries out the step that was chosen for `state`.
+    /// Carries out the step that was chosen for `state`. Steps that change the `Carry` run in
+    /// `catch_up` or `renew_export`.
     pub(crate) async fn run(&mut self, step: CarryStep, state: &State) -> Result<(), DataError> {
         match step {
             CarryStep::Wait => Ok(()),
@@ -93,6 +108,8 @@ impl<'a> SecretsUpkeep<'a> {
                 false => self.postpone_import(state.records.carry()).await,
             },
             CarryStep::RenewExport => {
+                // An operator may reboot a drained node at any time, so its export is renewed without a
+                // pause.
                 match self.protector.plan_activity() {
                     PlanActivity::DrainsNode => self.renew_export().await?,
                     _ => self.renew_while_serving().await,
@@ -107,7 +124,8 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Brings this task's own state in line with the carry.
+    /// Updates `is_export_from_stop` from the `Carry`, and resets the `HolderWatch` if the holder has
+    /// changed.
     fn track(&mut self, carry: &Carry) {
         let is_cluster_unknown = self.protector.plan_activity() == PlanActivity::Unknown;
         self.is_export_from_stop =
@@ -124,7 +142,9 @@ impl<'a> SecretsUpkeep<'a> {
     async fn gather_facts(&self, state: &State, carry: &Carry) -> Result<CarryFacts, DataError> {
         let helper = &self.protector.site.helper;
         let plan = self.protector.plan_activity();
-        // A crash before the first secret is recorded can go unreported.
+        // The vault's files are normally read only at intervals. They are read on every call if an
+        // export may need renewal, or if the holder has no known secrets yet. A crash is reported as a
+        // loss only after the host has seen a secret, so the first one must be noticed quickly.
         let seems_empty = carry.holder().is_some_and(|it| !it.has_stored_secrets());
         let may_renew = plan == PlanActivity::DrainsNode || !carry.export().is_empty();
         let reads_vault = seems_empty || may_renew || self.holder.is_check_due();
@@ -140,8 +160,8 @@ impl<'a> SecretsUpkeep<'a> {
         })
     }
 
-    /// Returns `None` without a data directory, or if the daemon's sandbox hides it. Only a survey of
-    /// all files would then show a change.
+    /// Returns when the vault's files were last written with secrets, or `Some(None)` if they hold
+    /// none. Returns `None` if there is no data directory, or if the daemon's systemd sandbox hides it.
     fn vault_written(&self, state: &State) -> Option<Option<u64>> {
         let location = self.protector.site.location_of(state.last_launch())?;
         vault_written_in(&location.path).ok()
@@ -154,23 +174,28 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Runs a step that may import or delete the export, unless a step of a plan is running.
+    /// Runs a step that updates the `Carry`, and may import or delete the export. Before the step, this
+    /// arms the stop unit for the running process. Does nothing while a step of a plan is running.
     async fn catch_up(&mut self, step: CarryStep) -> Result<(), DataError> {
         let Some(mut session) = Session::try_begin(self.protector).await? else {
             return Ok(());
         };
         session.state.observe_process().await?;
         let arming = self.arm_stop_unit(session.state.running()).await;
-        // A process can become the holder before it serves, while its import waits.
+        // For a new process, record whether it keeps its secrets across a restart. A holder whose
+        // import is still due counts as new, because it may have become the holder before it could
+        // serve requests.
         let is_new = self.holder.process.is_none() || session.state.records.carry().is_import_due();
         if is_new && session.state.running().is_some() {
             record_keeps_secrets(&mut session).await?;
         }
-        // The session may have adopted an export from a stop.
+        // Beginning the session may have taken over an export of the stop unit, so gather the facts
+        // again.
         let carry = session.state.records.carry();
         self.track(carry);
         let facts = self.gather_facts(&session.state, carry).await?;
-        // The export stays until the next stop is certain to make another.
+        // If the stop unit could not be armed yet, the next stop would export nothing, so keep the
+        // current export.
         let needs_export = facts.needs_export() || arming == Arming::Postponed;
         let due = FollowUp::Carry { step, needs_export };
         let result = Box::pin(procedure::follow_up(&mut session, due)).await;
@@ -178,7 +203,8 @@ impl<'a> SecretsUpkeep<'a> {
         result
     }
 
-    /// Runs `procedure::postpone_import`, unless it has nothing to do or a step of a plan is running.
+    /// Records the running process as the holder, although it cannot accept its import yet. Clients may
+    /// store new secrets in it meanwhile, and its exit must not lose those unnoticed.
     async fn postpone_import(&self, carry: &Carry) -> Result<(), DataError> {
         if carry.is_import_due()
             && carry.holder().is_none()
@@ -210,7 +236,8 @@ impl<'a> SecretsUpkeep<'a> {
         }
         let renewed = timeout(RENEWAL_TIMEOUT, self.renew_export()).await;
         self.holder.next_renewal = Some(Instant::now() + began.elapsed() * RENEWAL_PAUSE_FACTOR);
-        // An error would also postpone the reaction to a crash.
+        // Only log a failure. Returning it would delay the monitor's next step for the secrets, which
+        // may be the urgent reaction to a crash.
         match renewed {
             Ok(Ok(())) => {}
             Ok(Err(why)) => tracing::warn!(%why, "cannot renew the export of the secrets"),
@@ -218,13 +245,15 @@ impl<'a> SecretsUpkeep<'a> {
         }
     }
 
-    /// Keeps the stop unit armed, and records at intervals what an exit of the holder would lose.
+    /// Keeps the stop unit armed, and records at intervals what an exit of the holder would lose. That
+    /// is the names of the secrets or, for a database without a data directory, the kinds of data that
+    /// have records.
     async fn watch(&mut self, state: &State) -> Result<(), DataError> {
         self.arm_stop_unit(self.holder.process).await;
         let Protector {
             site, state_file, ..
         } = self.protector;
-        // A step of a plan makes its own record.
+        // If the lock is taken, a step of a plan is running, and that step records what the holder has.
         if !self.holder.is_check_due() || state_file.try_lock().await?.is_none() {
             return Ok(());
         }

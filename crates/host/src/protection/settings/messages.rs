@@ -2,8 +2,9 @@
 //! arguments or variables that the running process does not have yet.
 //!
 //! An edit is made in a systemd unit, in the daemon's configuration, or in PM2's *ecosystem file*.
-//! The plan tries it on a copy of the data first, in the *rehearsal*. A variable may hold a secret,
-//! so no message includes the value of one.
+//! `NextStart` holds the settings that the next start would use, and their `Source`. A plan first tries
+//! those settings on a copy of the data, in the *rehearsal*. A variable may hold a secret, so no
+//! message includes the value of one.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -19,11 +20,14 @@ use super::next::{NextStart, Source};
 
 const MOVE_ADVICE: &str = "Revert the edit, or see docs/reference/settings.md to move the node";
 
-/// A fact about the settings that a preview or a plan reports. A `Recreation` holds the commands
-/// with which the operator can make PM2 load its ecosystem file by hand.
+/// A fact about the settings that does not stop a plan. The plan and its preview report it.
+///
+/// PM2 reads an ecosystem file once, and then uses its own stored copy of the settings. A `Recreation`
+/// holds the commands with which an operator can make PM2 load the file again.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Note {
-    /// The next settings cannot be determined, or cannot be rehearsed safely.
+    /// The next settings cannot be determined, or cannot be rehearsed safely. `Hidden` holds the
+    /// reason.
     #[error("the rehearsal uses the running settings, because {0}")]
     Hidden(Hidden),
     /// Holds the name of the systemd unit.
@@ -41,14 +45,16 @@ pub(crate) enum Note {
          `database.ecosystem_file`", .path.display()
     )]
     NotEvaluated { path: PathBuf, why: DataError },
-    /// The stored earlier version of the ecosystem file is unreadable. The message omits the
-    /// parser's error, which can quote the value of a variable.
+    /// The daemon detects an edit by comparing the ecosystem file with a stored earlier version, the
+    /// *baseline*, and that baseline is unreadable. The message omits the parser's error, which can
+    /// quote the value of a variable.
     #[error(
         "edits of the ecosystem file cannot be detected, so none is applied: {0}. Delete that file, revert \
          any pending edit, restart the daemon, then edit again"
     )]
     UnreadableBaseline(files::Error),
-    /// Holds the possible values of `--env`.
+    /// PM2's `--env` option selects one of the file's sets of variables. This holds the names of the
+    /// sets that may be in use.
     #[error(
         "no edit of the ecosystem file is applied, because it is not certain which --env is in use. Set \
          `database.ecosystem_env` to one of {0:?}, and restart the daemon"
@@ -61,7 +67,8 @@ pub(crate) enum Note {
         quote_keys(.0)
     )]
     Differs(BTreeSet<String>, Box<Recreation>),
-    /// `detail` is worded to follow "the database".
+    /// The old binary fails with the new settings, which endangers a rollback. `detail` is a phrase
+    /// without a subject, such as "does not start".
     #[error("with the new settings, the old binary {detail}. {advice}")]
     OldBinaryFails {
         detail: String,
@@ -74,7 +81,7 @@ pub(crate) enum Note {
 /// Why a plan does not start the database with its next settings.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Refusal {
-    /// The edit was made outside aegis-updates, and the plan does not allow that.
+    /// The settings were edited outside aegis-updates (*drift*), and the plan lacks `--allow-drift`.
     #[error("{0}; revert the edit, or add `--allow-drift` to apply it")]
     Drift(Box<NextStart>),
     #[error(
@@ -126,8 +133,9 @@ impl Note {
         }
     }
 
-    /// Returns the message for a plan's findings, without the commands. A finding is truncated at a
-    /// length limit, and running only the first commands would leave the database stopped.
+    /// Returns the message that a plan stores as a finding, without the commands. A finding is
+    /// truncated at a length limit, and an operator who ran only the first commands would leave the
+    /// database stopped.
     pub(crate) fn for_finding(&self) -> String {
         if self.manual_steps().is_none() {
             return self.to_string();
@@ -139,8 +147,9 @@ impl Note {
         matches!(self, Self::Hidden(_))
     }
 
-    /// Whether only a restart plan shows this note. It describes no pending edit, so it matters
-    /// only to an operator who restarts the database in order to apply one.
+    /// Whether this note is shown only by a plan that restarts the database without changing its
+    /// binary. Such a note describes no pending edit, so it matters only to an operator who is
+    /// restarting in order to apply one.
     pub(crate) const fn concerns_only_restarts(&self) -> bool {
         matches!(self, Self::NoFile(_) | Self::Differs(..))
     }

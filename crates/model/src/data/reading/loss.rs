@@ -21,10 +21,11 @@ pub struct Loss {
     pub amount: Amount,
 }
 
-/// What is lost of the model.
+/// How much of the model is lost. "The binary" is the one that a restart or a rollback starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Amount {
-    /// `missing` of the model's `total` records. `items` are the tables or collections that shrank.
+    /// `missing` of the model's `total` records are lost. `items` are the tables or collections that
+    /// shrank or disappeared. If `missing` is 0, only empty ones have disappeared.
     Records {
         missing: u64,
         total: u64,
@@ -33,11 +34,13 @@ pub enum Amount {
         #[serde(default)]
         is_unsaved: bool,
     },
-    /// All `total` records, because the binary fails the requests for this model.
+    /// All `total` records are lost, because the binary responds to requests for this model with the
+    /// error `why`.
     NotServed { total: u64, why: DataError },
     /// The binary reads nothing from these files.
     Files(Vec<String>),
-    /// The binary reads other IDs or values from these tables or collections.
+    /// The binary returns IDs or values from these tables or collections that differ from the original
+    /// ones.
     Values(Vec<String>),
     /// Whatever changed since the update, because a rollback restores the copy from before it.
     /// `now` and `copy` are the record counts of the live data and of that copy, if known.
@@ -49,14 +52,15 @@ pub enum Amount {
         #[serde(default)]
         unread: Vec<String>,
     },
-    /// Whatever changed after the copy that an operator chose.
+    /// Whatever changed after this copy was made, because an operator has chosen to restore it.
     ChangesSince(CopyId),
     /// The records that the process has failed to write to its files.
     Unsaved,
-    /// The model may have records, and could not be counted.
+    /// The model may have records, but they could not be counted, so a loss cannot be ruled out.
     Uncounted,
-    /// What the node's clients write to other nodes while it is drained. Those writes stay behind
-    /// when the clients return.
+    /// While the node is drained, a load balancer would send its clients to other nodes. Their
+    /// unreplicated writes would stay on those nodes when the clients return. The *agent check* in the
+    /// message is the port on which the balancer polls the node's readiness.
     Moved,
 }
 
@@ -77,8 +81,9 @@ impl Loss {
         (!files.is_empty()).then(|| Self::new(model, Amount::Files(files)))
     }
 
-    /// Whether this is a loss of `Records`, and `explains(model, item)` holds for every item that
-    /// shrank.
+    /// Whether this is an `Amount::Records` loss, and the predicate `explains(model, item)` holds for
+    /// every item that shrank. For example, a caller can ask whether all of those items have records
+    /// that expire.
     pub fn all_items(&self, explains: impl Fn(&str, &str) -> bool) -> bool {
         matches!(&self.amount, Amount::Records { items, .. }
             if items.iter().all(|item| explains(&self.model, item)))
@@ -102,7 +107,8 @@ impl Loss {
     }
 }
 
-/// Appends the losses of `second` whose model has no loss in the list yet.
+/// Merges two lists of losses. A loss of `second` is appended to `first` only if its model is not
+/// listed yet.
 pub fn merge(mut first: Vec<Loss>, second: Vec<Loss>) -> Vec<Loss> {
     for loss in second {
         if !first.iter().any(|existing| existing.model == loss.model) {

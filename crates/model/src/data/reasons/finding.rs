@@ -1,9 +1,12 @@
 //! The notes that the data checks add to a plan, with the text that the operator sees.
 //!
-//! A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
-//! A *trial* runs binaries on a scratch copy, and the *rehearsal* is the set of trials before a
-//! restart. To *carry* secrets is to export them before a restart, which would lose them, and to
-//! import them afterwards.
+//! - A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
+//! - A *trial* runs binaries on a temporary copy, and the *rehearsal* is the set of trials before a
+//!   restart.
+//! - A restart of Aegis erases its secrets and the settings of its *shield* (its request filter). To
+//!   *carry* them is to export them before the restart, and to import them afterwards.
+//! - To *convert* a model is to rewrite its files in the format that the old binary reads.
+//! - *Direct clients* connect without a load balancer, and wait while their node restarts.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -21,7 +24,8 @@ use crate::data::reading::{Amount, Loss};
 use crate::data::status::LostData;
 use crate::plans::findings::{FindingKind, NodeFinding};
 
-/// Measured times are rounded up to this, so that similar nodes report the same finding.
+/// The time in `RollbackRestart` is rounded up to a multiple of this, so that nodes with similar times
+/// report the same text.
 const TIMING_STEP_MS: u64 = 5_000;
 
 /// Something that the data checks did or noticed, and that does not stop the plan.
@@ -60,7 +64,7 @@ pub enum Finding {
         format_duration((.took_ms / TIMING_STEP_MS + 1).saturating_mul(TIMING_STEP_MS))
     )]
     RollbackRestart { took_ms: u64 },
-    /// The restart is forecast to take `took_ms`. Direct clients are those without a load balancer.
+    /// The restart is forecast to take `took_ms`, which may exceed a client's own timeout.
     #[error(
         "direct clients will wait for {}; check their timeouts",
         describe_wait(*.took_ms)
@@ -78,17 +82,17 @@ pub enum Finding {
     Carried(Export),
     #[error("what the restart forgot is not imported yet, and the daemon keeps trying: {0}")]
     NotImported(DataError),
-    /// The database refused to export the settings of its shield, Aegis's request filter, after the
-    /// drain.
+    /// The database refused to export the shield's settings just before the restart.
     #[error("{SETTINGS} could not be exported, so the restart may lose them: {0}")]
     SettingsNotExported(DataError),
-    /// The kinds of data that a restart loses without needing consent.
+    /// The kinds of data that a restart loses and for which no `--accept-loss` is needed, such as login
+    /// sessions.
     #[error("a restart forgets: {}", join(.0, ", "))]
     Forgotten(Vec<String>),
     /// The files in the data directory that belong to no known model.
     #[error("checked only as files, because no model claims them: {}", join(.0, ", "))]
     Unclaimed(Vec<String>),
-    /// The data directory could not be searched for such files.
+    /// The data directory could not be searched for files that belong to no known model.
     #[error("files that no model claims are not checked, and could not be listed: {0}")]
     NotSurveyed(DataError),
     /// The running binary counts these tables or collections, but refuses to list their records.
@@ -102,40 +106,44 @@ pub enum Finding {
     ValuesNotCompared,
     #[error("the rehearsal was skipped (--skip-rehearsal)")]
     RehearsalSkipped,
+    /// The database kept writing this model's files, so the rehearsal got no consistent copy of them.
     #[error("{model} not rehearsed: its files kept changing during the copy")]
     Torn { model: String },
     #[error("not checked, because they cannot be counted: {}", join(.models, ", "))]
     NotCounted { models: Vec<String> },
     #[error("--accept-loss {model} has no effect: there is no such model")]
     NoSuchModel { model: String },
-    /// The live database could not be counted, so trials count its files.
+    /// The live database's records could not be counted, so trials have counted them on copies of its
+    /// files.
     #[error("counted on copies of the data, because {0}")]
     CountedInTrials(DataError),
     #[error("not checked after the restart, because {0}")]
     NotCompared(DataError),
-    /// A database without a data directory is never reported as fully checked, because data that
-    /// cannot be counted may still exist.
+    /// Aegis can hold time series whose metric was never registered, and only its saved files reveal
+    /// those. A database without a data directory is therefore never reported as fully checked.
     #[error("not fully checked: without --data-dir, unregistered metrics cannot be counted")]
     InMemory,
-    /// Has two uses, which `Loss::is_unsaved` tells apart:
+    /// A record count has fallen. The meaning depends on `Loss::is_unsaved`:
     ///
-    /// - Normally, a count fell, and clients or expiry explain that.
-    /// - If it is unsaved, the loss is real. This then accompanies a `Lost`, and names the tables
-    ///   or collections, which `LostData` lacks.
+    /// - If that is false, nothing is lost: the records have expired, or clients were changing them.
+    /// - If that is true, records that the process had not saved are lost. A `Lost` finding reports the
+    ///   loss, and this finding adds the names of the tables or collections.
     #[error("{}", describe_fewer_records(.0))]
     FewerRecords(Loss),
+    /// The host cannot store the writes that peers replicate while the database is down.
     #[error("{WRITES_NOT_STORED}: {0}")]
     WritesNotStored(DataError),
     /// Data is lost, or may be, without an operator's consent.
     #[error("{0}")]
     Lost(LostData),
-    /// The files that such an exit leaves may be out of date, so their counts are no evidence of
-    /// what the node should hold.
+    /// The database has exited without a confirmed save, as in a crash. Its files may be out of date,
+    /// so their record counts do not show what the node should hold.
     #[error(
         "the database exited without a confirmed save, so its data could be checked only for damage"
     )]
     UnsavedExit,
-    /// `copy` holds the files from before the crash.
+    /// A count after a crash is lower than the last one before it. `copy` holds files from before the
+    /// crash.
     #[error(
         "fewer records after a crash, unless clients deleted them: {loss}{}",
         describe_kept(.copy)
@@ -163,8 +171,9 @@ impl From<&Finding> for NodeFinding {
 }
 
 impl Finding {
-    /// Returns the warning for a restart that is forecast to take this long, or `None` if it is
-    /// short.
+    /// Returns the warning for a restart that is forecast to take `took_ms`. Up to `SHORT_WAIT` no
+    /// warning is needed. Beyond `LAST_RETRY`, a client's next connection attempt can come too late, so
+    /// its request fails.
     pub const fn of_wait(took_ms: u64) -> Option<Self> {
         if took_ms > LAST_RETRY.0 {
             Some(Self::RequestsWillFail { took_ms })
@@ -191,7 +200,8 @@ impl fmt::Display for Export {
     }
 }
 
-/// A client waits longer than the restart takes, because it connects only at its next retry.
+/// Describes the longest wait of a client during a restart of `restart_ms`. The wait is longer than the
+/// restart, because the client connects only when TCP next retries the connection.
 fn describe_wait(restart_ms: u64) -> String {
     format!(
         "{} at worst during a restart of {}, according to the rehearsal",

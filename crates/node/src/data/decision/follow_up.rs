@@ -1,7 +1,13 @@
-//! Chooses what a host does about its database's runs between planned restarts (R31).
+//! Chooses the data checks that a host performs between planned restarts, so that it notices a loss
+//! from a crash or from a restart by hand.
 //!
-//! A *run* is one process of the database. The host asks `due_steps` every second, and as soon as a run
-//! exits. `procedure::follow_up` carries out each step. No step stops or starts the database.
+//! A *run* is one process of the database, and a *reading* is a count of its records for each *model*
+//! (kind of data, such as `sql`). The host *follows* a run by keeping a recent reading of it in
+//! `Records`, the stored state of the data checks. If the run exits, the host compares the next run
+//! with that reading.
+//!
+//! The host calls `due_steps` every second, and as soon as a run exits. `procedure::follow_up` carries
+//! out each step. No step stops or starts the database.
 
 use aegis_updates_model::base::digest::Digest;
 
@@ -11,18 +17,21 @@ use crate::data::records::Records;
 /// What the host knows without a request to the database or its process manager.
 #[derive(Debug, Clone, Copy)]
 pub struct Facts {
+    /// Whether a plan is active in the cluster.
     pub plan: PlanActivity,
     /// A plan has left the node unhealthy.
     pub is_node_failing: bool,
-    /// The run that `Records::crash_watch` follows has not exited.
+    /// The run that the host follows has not exited.
     pub is_run_alive: bool,
-    /// The host knows which files belong to which model. Without that, it follows a run only in a plan.
+    /// The host knows which data files belong to which model. Otherwise, it follows a run only until
+    /// the plan that started that run has ended.
     pub knows_files: bool,
     /// The database was started with peers, which may replicate their SQL writes to it.
     pub has_peers: bool,
-    /// `None` unless the last probe found a healthy database.
+    /// The running and the installed binary, or `None` unless the last probe found a healthy database.
     pub serving: Option<Binaries>,
-    /// `None` if the database holds nothing only in memory.
+    /// The facts about the data that exists only in memory, such as secrets, and that the host must
+    /// *carry* across a restart by exporting and importing it. `None` if the database has no such data.
     pub carry: Option<CarryFacts>,
 }
 
@@ -34,21 +43,25 @@ pub struct Binaries {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FollowUp {
-    /// The run has exited. Look for torn files, before the next run overwrites them.
+    /// The run has exited. Look for torn (empty or cut-off) files, before the next run overwrites them.
     InspectFiles,
-    /// Compare the next run with the last reading. While `is_plan_open`, a count that fails for any
-    /// reason is repeated.
+    /// Count the new run's records, and compare them with the last reading of the exited run. If
+    /// `is_plan_open`, a count that fails for any reason is repeated.
     CompareRun { is_plan_open: bool },
-    /// The plan that restarted the node has ended. Delete a copy that stayed only for that plan.
+    /// The plan that restarted the node has ended. Delete the restart's copy of the data if it was kept
+    /// only for that plan. The host then stops following the run, unless `keeps_following` is set.
     EndPlan { keeps_following: bool },
     /// Begin to follow a run that no plan has verified.
     BeginFollowing,
-    /// Count the run again, so that its exit is judged by a recent reading. The host repeats this rarely.
+    /// Take a new reading, so that a later exit is compared with recent counts. This step is due on
+    /// every call, and the host limits how often it runs.
     RefreshReading,
-    /// Compare the SQL tables with the peers'. After an outage, a new gap is a loss. Otherwise the host
-    /// repeats this at intervals, to know which tables are level.
+    /// Compare the row counts of the SQL tables with the peers'. The host does this at intervals, to
+    /// learn which tables are *level* (equal on all nodes). If a level table differs after an outage,
+    /// the node has missed replicated writes.
     CompareTables,
-    /// Export, import or record what the database holds only in memory.
+    /// Export, import or record the data that exists only in memory. `needs_export` means that the
+    /// export file must stay on disk after its import.
     Carry { step: CarryStep, needs_export: bool },
     /// Check that a binary which was installed outside a plan reads the data.
     CheckReplacement { installed: Digest },
@@ -64,7 +77,8 @@ pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
     let has_exited = records.crash_watch().is_some() && !facts.is_run_alive;
     let steps = [
         has_exited.then_some(FollowUp::InspectFiles),
-        // Clients lack their secrets until the import, so it precedes every count.
+        // Clients lack their secrets until the import, so the import precedes the slower steps that
+        // count records.
         carry_step(records, facts),
         run_step(records, facts),
         replacement_step(records, facts),
@@ -73,6 +87,9 @@ pub fn due_steps(records: &Records, facts: &Facts) -> Vec<FollowUp> {
     steps.into_iter().flatten().collect()
 }
 
+/// Chooses the step that begins, continues or ends the following of a run. A plan counts as *open*
+/// while it may be active, or while it has left this node unhealthy. During that time, the host keeps
+/// the reading that the plan has verified, and only reacts to an exit.
 fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     let is_plan_open = facts.plan != PlanActivity::Idle || facts.is_node_failing;
     let is_serving = facts.serving.is_some();
@@ -92,7 +109,11 @@ fn run_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     }
 }
 
-/// A plan reviews the outages of its own nodes, and shuts this host out of the peer that it restarts.
+/// Returns `CompareTables` if the database serves and has peers, or has a record of level tables from
+/// earlier.
+///
+/// The step is never due during a plan. The plan checks its own restarts for missed writes, and its
+/// firewall rules keep this host from reading the peer that is being restarted.
 fn tables_step(records: &Records, facts: &Facts) -> Option<FollowUp> {
     let is_idle = facts.plan == PlanActivity::Idle;
     let is_serving = facts.is_run_alive && facts.serving.is_some();

@@ -1,8 +1,10 @@
 //! Predicts, during the rehearsal of an update, what a later rollback would convert or lose.
 //!
-//! The rehearsal runs the new binary on a scratch copy of the data, and then the old binary on the
-//! files that the new one has saved. Such a run is a *trial*, and the record counts of one binary are
-//! its *reading*. A record that only the new binary reads would be at stake in a rollback.
+//! The rehearsal runs the new binary on a temporary copy of the data, and then the old binary on the
+//! files that the new one has saved. Such a run is a *trial*. A binary's *reading* is its count of the
+//! records in each *model* (a kind of data, such as `sql`) and each *item* (a table or collection). A
+//! rollback would lose any record that only the new binary reads, unless the model can be converted to
+//! the old format.
 //!
 //! The prediction only informs the operator. A real rollback gathers its own evidence.
 
@@ -14,14 +16,16 @@ use super::two_readings::shrunk_without_expiry;
 pub(super) enum Forecast {
     /// The notes for the operator.
     Complete(Vec<Finding>),
-    /// The host must run this trial and store its outcome in `Facts::answers`. The forecast is then
-    /// made again.
+    /// This module performs no I/O. The host must run this trial, store its outcome in
+    /// `Facts::answers`, and call `rollback` again.
     NeedsTrial(Trial),
     /// The host could not run the trial that was requested.
     TrialFailed(DataError),
 }
 
-/// Compares the new binary's reading with that of the old binary, which ran after it.
+/// Predicts a rollback from the new binary's reading (`new`) and the old binary's later reading of the
+/// same files (`old`). `old` is an error if the old binary did not start. The result also states how
+/// long the restart on the old binary took.
 ///
 /// `before_update` is what the old binary read before the new one touched the files, if that is known.
 pub(super) fn rollback(
@@ -36,12 +40,14 @@ pub(super) fn rollback(
     };
     let mut unread_by_old = Vec::new();
     for loss in new.losses(old) {
+        // The loss is certain if it affects an item whose records never expire.
         if !loss.all_items(|model, item| new.may_expire(model, item)) {
             unread_by_old.push(loss);
             continue;
         }
-        // These records may simply have expired between the two readings. A second trial of both
-        // binaries shows whether the difference repeats.
+        // These records may simply have expired between the two readings. A second trial shows whether
+        // the difference repeats. It runs the new binary (`task.target`), and then the old one
+        // (`writer`, which wrote the live files).
         let trial = facts.confirming_trial(&[facts.task.target, facts.writer], &loss.model);
         let outcome = match facts.answers.trials.get(&trial) {
             None => return Forecast::NeedsTrial(trial),
@@ -49,6 +55,9 @@ pub(super) fn rollback(
             Some(Ok(outcome)) => outcome,
         };
         if let [Ok(new_again), Ok(old_again)] = outcome.readings() {
+            // `expected` has the new binary's second counts for the items that shrank in the first
+            // trial and whose oldest record has not expired since. If the old binary again reads fewer
+            // records there, the loss is real.
             let expected = shrunk_without_expiry(new, old, new_again);
             unread_by_old.extend(expected.loss(&loss.model, old_again));
         } else {
@@ -64,10 +73,12 @@ pub(super) fn rollback(
     Forecast::Complete(findings)
 }
 
-/// Returns a finding for each model that a rollback would convert, and one for all that it would lose.
+/// Turns the losses into findings: one for each model that a rollback would convert, and a single one
+/// for all the other losses.
 ///
-/// To convert a model, the new binary exports it in a form that the old one reads. It must therefore
-/// read all of the model's files, apart from those that were unreadable before the update.
+/// To convert a model, the new binary exports it in a form that the old one reads. That keeps all
+/// records only if the new binary reads all of the model's files, apart from those that were already
+/// unreadable before the update.
 fn describe_losses(
     facts: &Facts,
     before_update: Option<&Reading>,

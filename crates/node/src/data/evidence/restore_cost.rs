@@ -1,16 +1,17 @@
 //! Determines what a rollback would discard by restoring some models (kinds of data) from the copy
 //! that was made before the update. It restores nothing itself.
 //!
-//! | The model's current files | Its records | Loss |
+//! | The model's current files | Its records | What the restore loses |
 //! |---|---|---|
-//! | Equal the copy's | | What the target still does not read |
-//! | Differ | Are proven equal | None |
-//! | Differ | Differ, or cannot be compared | Every change since the copy |
+//! | Are identical to the copy's | Are the same | Only what the old binary cannot read from them |
+//! | Differ from the copy's | Are proven equal | Nothing |
+//! | Differ from the copy's | Differ, or cannot be compared | Every change since the copy |
 //!
-//! The *target* is the old binary, and the *writer* is the one that wrote the current files. Each is
-//! run on scratch files in a *trial*, and its reading (record counts and hashes) is named after the
-//! binary and its input: `writer_on_copy` is what the writer reads from the copy, and
-//! `writer_on_files` what it reads from the current files. `live` is the running process's count.
+//! The *target* is the old binary, and the *writer* is the binary that wrote the current files. A
+//! *trial* runs a binary on a temporary duplicate of some files, and returns a *reading*: record counts
+//! and hashes. Each reading is named after its binary and its input. For example, `writer_on_copy` is
+//! what the writer reads from the copy, and `writer_on_files` is what it reads from the current files.
+//! `live` holds the counts of the running database, if they are known.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -27,8 +28,9 @@ use super::questions::Stop;
 
 /// Returns what the target reads from `copy`, and what restoring `models` from it would lose.
 ///
-/// The writer hashes the records of both the copy and the current files, so a change of the file
-/// format alone is no loss. `target_on_files` is `None` if the target does not start on those files.
+/// Changes are detected by hashes of the records, which the writer computes for both the copy and the
+/// current files. A mere change of the file format is therefore no loss. `target_on_files` is `None` if
+/// the target does not start on the current files.
 pub(crate) fn cost_of_restore<'a>(
     facts: &'a Facts,
     copy: &CopyId,
@@ -45,7 +47,8 @@ pub(crate) fn cost_of_restore<'a>(
     let on_copy = ask_for_hashes(&Files::Copy(copy.clone()), &both)?;
     let [target_on_copy, writer_on_copy] = on_copy.readings();
     let target_on_copy = target_on_copy.map_err(does_not_start)?;
-    // Without the writer's reading of the copy, a trial on the files has nothing to be compared with.
+    // Skip the trial on the current files if the writer cannot read the copy, because there would be no
+    // hashes to compare.
     let writer_on_files = match writer_on_copy {
         Ok(_) => ask_for_hashes(&facts.files(), &[facts.writer])?
             .reading()
@@ -64,27 +67,31 @@ pub(crate) fn cost_of_restore<'a>(
             writer_on_copy.ok(),
             writer_on_files,
         ) {
-            // The operator is told what clients see, including unsaved records, so `live` comes first.
+            // The message states the current number of records. Prefer `live`, because it is what
+            // clients see, including unsaved records.
             let now = live.or(writer_on_files);
             let loss = discarded_changes(model, now, target_on_copy, target_on_files);
             losses.push(loss);
         }
     }
-    // These checks concern the files. A process can hold records that they lack, so `live` comes last.
+    // The remaining checks ask what the current files hold. Here `live` is only the fallback, because a
+    // running database can hold records that its files lack.
     if let Some(in_files) = writer_on_files.or(live) {
-        // Name the files from which even the writer reads nothing. An operator who repairs them may
-        // need no restore.
+        // For each model with a loss, also name the files from which even the writer reads nothing. If
+        // an operator repairs those files, the restore may become unnecessary.
         let mut unread = target_on_copy.unread_by(in_files);
         unread.retain(|file| losses.iter().any(|loss| loss.model == file.model));
         losses.extend(unread);
-        // Restoring identical files does not make the target read more of them.
+        // If a model's files are identical in the copy, restoring them changes nothing. Any record that
+        // the target cannot read from them is still lost.
         let identical = models.difference(&changed);
         losses.extend(identical.filter_map(|model| in_files.loss(model, target_on_copy)));
     }
     Ok((target_on_copy, losses))
 }
 
-/// Whether the writer reads the whole model, with the same records, from the copy and the files.
+/// Whether the copy and the current files are proven to hold the same records of `model`. The writer's
+/// hashes must be equal, and there must be no sign that the writer has overlooked records.
 fn is_proven_equal(
     model: &str,
     live: Option<&Reading>,
@@ -95,13 +102,16 @@ fn is_proven_equal(
     let Some((writer_on_copy, writer_on_files)) = writer_on_copy.zip(writer_on_files) else {
         return false;
     };
-    // Equal hashes cover only what the writer reads, so another reader must confirm its counts.
+    // The hashes cover only what the writer reads. Its counts per table or collection (`items`) must
+    // therefore match those of a second reader: the target for the copy, and the running database for
+    // the current files.
     let reads_whole_copy = writer_on_copy.items(model) == target_on_copy.items(model);
     let matches_live = live.is_none_or(|live| live.items(model) == writer_on_files.items(model));
-    // A writer that drops a model at each start finds it empty in both, which proves nothing.
+    // A faulty writer may erase the model at each start, and would then find both inputs empty. An
+    // empty model therefore proves nothing unless `live` confirms it.
     let may_drop_model = !writer_on_copy.has_records(model) && live.is_none();
     let reads_all = reads_whole_copy && matches_live && !may_drop_model;
-    // A file that yields nothing may still hold what clients wrote.
+    // A current file from which the writer reads no records may still hold records that clients wrote.
     let has_unread_file = models_of(&writer_on_copy.unread_by(writer_on_files)).contains(model);
     reads_all && !has_unread_file && writer_on_copy.has_same_records(model, writer_on_files)
 }

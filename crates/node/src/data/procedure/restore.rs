@@ -1,15 +1,20 @@
-//! Carries out the restores that were decided for a start, while the database is stopped.
+//! Restores data files before a binary starts, while the database is stopped. The data decision has
+//! already chosen the restores, and passes them in a `Start`. The methods here belong to `Step`, which
+//! gives access to the host's files (`host`) and to the stored state of the data checks (`records`).
 //!
 //! A *restore* replaces the files of some *models* (kinds of data), or all files, with those of a saved
 //! copy of the data directory. The order of the steps makes a crash of the daemon harmless:
 //!
 //! 1. Check that every source copy exists. Nothing has changed yet.
-//! 2. Copy the live files. A repeat uses the same copy.
+//! 2. Save the live files as a new copy. If this step is repeated after a crash, it reuses that copy.
 //! 3. Record the restores. No binary may start until they have completed.
 //! 4. Replace the files.
 //! 5. If the source was made by `roll --back-up-data`, delete it.
 //!
 //! After a crash, the next data check calls `finish_restores`, which repeats steps 4 and 5.
+//!
+//! A *`--back-up-data` copy* is a copy of the whole directory that `roll --back-up-data` makes. A
+//! rollback restores all of it, and so deliberately discards every later write.
 
 use aegis_updates_model::data::{
     CopyId, CopyInfo, DataError, DataTask, Finding, Objection, Restore, Start,
@@ -23,14 +28,15 @@ use crate::data::decision::{RestoreChoice, choose_restore};
 use crate::data::records::{Pending, Restart, RestoresEnd};
 
 impl<H: DataHost> Step<'_, H> {
-    /// Runs all five steps. The database must be stopped.
+    /// Runs all five steps for the restores in `pending`. The database must be stopped.
     pub(super) async fn save_and_restore(
         &mut self,
         task: &DataTask,
         pending: Pending,
         purpose: Purpose<'_>,
     ) -> Result<(), Objection> {
-        // Once it is recorded, a restore without a source would block every start for good.
+        // No binary may start until a recorded restore has completed, so recording one whose source is
+        // missing would block every start permanently.
         for Restore { copy, .. } in &pending.start.restores {
             if self.host.copies().await?.iter().all(|it| it.id != *copy) {
                 return Err(Objection::NoSuchCopy(copy.clone()));
@@ -44,8 +50,9 @@ impl<H: DataHost> Step<'_, H> {
                 self.records.add_finding(finding);
             }
         }
-        // Keep the copy of what the operator agreed to lose, in case that was a mistake. If an earlier
-        // attempt's copy has those records instead, `verify` retains that one.
+        // `replaced` holds the records that the operator has agreed to lose. Keep it, in case that
+        // consent was a mistake. If an earlier attempt at this restart has already replaced those
+        // records, they are in that attempt's copy, which the check after the start retains.
         if let Some(copy) = replaced
             && self.may_discard_records(task, &start)
         {
@@ -56,8 +63,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(self.finish_restores().await?)
     }
 
-    /// Whether the start may discard stored records with the operator's consent. Consent for the models in
-    /// memory does not count, because no copy holds them.
+    /// Whether this start may discard records from the data files with the operator's consent. Consent
+    /// (`--accept-loss`) for a model that exists only in memory does not count, because no copy holds
+    /// such a model.
     fn may_discard_records(&self, task: &DataTask, start: &Start) -> bool {
         let in_memory = self.host.layout().in_memory;
         let accepts_stored_loss = !task.policy.accept_loss.is_subset(&in_memory);
@@ -78,7 +86,8 @@ impl<H: DataHost> Step<'_, H> {
             // Every file is restored, so the note names the models that differ.
             None => &self.host.changed_models(&from).await? & &self.host.layout().restorable,
         };
-        // Such a copy holds current data, which was exported in a form that an older binary reads.
+        // A converted copy is not an earlier state. It holds the current data, exported in a form that
+        // an older binary reads.
         if from.is_converted() {
             return Ok(Some(Finding::Converted { models }));
         }
@@ -89,8 +98,9 @@ impl<H: DataHost> Step<'_, H> {
         }))
     }
 
-    /// Runs the restores that were recorded and have not completed (steps 4 and 5).
-    /// On success, none of them delays a start any more.
+    /// Runs the restores that were recorded and have not completed (steps 4 and 5). A restore is
+    /// skipped if the database is already running, or if the host forbids that restore. On success, no
+    /// recorded restore blocks a start any more.
     pub(super) async fn finish_restores(&mut self) -> Result<(), DataError> {
         let is_due = |it: &&Restart| !it.is_restored() || it.restores_backup();
         let Some(restart) = self.records.restart().filter(is_due) else {
@@ -107,9 +117,10 @@ impl<H: DataHost> Step<'_, H> {
                 self.replace_files(restore).await?;
                 continue;
             }
-            // A database with its own replication log must not get older files: it would lack entries
-            // that it has acknowledged. The binary then starts on the files that the decision meant to
-            // replace, and only the checks after the start, if the node has them, guard the data.
+            // The host forbids this restore, because the database has its own replication log. With
+            // older files, it would lack entries that it has acknowledged. Cancel the restore, and undo
+            // any part that has already run. The binary then starts on the unrestored files, and only
+            // the checks after the start, if any, protect the data.
             cancelled.push(&restore.copy);
             if let Some(undo) = undo_of(restore, &self.host.copies().await?) {
                 self.replace_files(&undo).await?;
@@ -121,18 +132,20 @@ impl<H: DataHost> Step<'_, H> {
         let restored_backup = self.records.end_restores(end)?;
         self.store().await?;
         match restored_backup {
-            // The next rollback would otherwise restore it again.
+            // Delete a restored `--back-up-data` copy, or the next rollback would restore it again.
             Some(copy) => self.host.delete(&copy).await,
             None => Ok(()),
         }
     }
 
-    /// If the restore of a `--back-up-data` copy was cut short, refuses every task that does not repeat it.
-    /// The checks would otherwise compare the mixed files with themselves, pass, and then delete the copy
-    /// that repairs them.
+    /// Refuses `task` if the restore of a `--back-up-data` copy was interrupted, and `task` would not
+    /// repeat that restore.
     ///
-    /// Without that copy no repair is possible, so every task may proceed. The caller runs
-    /// `finish_restores` first, and stores the records after a refusal.
+    /// The live files are then a mix of two states. The data checks would take that mix for the correct
+    /// data, pass, and delete the only copy that can repair it. If that copy is already gone, no repair
+    /// is possible, so every task may proceed.
+    ///
+    /// The caller runs `finish_restores` first, and stores the records after a refusal.
     pub(super) async fn require_repair(&mut self, task: &DataTask) -> Result<(), Objection> {
         let Some(restart) = self.records.restart().filter(|it| it.is_half_restored()) else {
             return Ok(());
@@ -143,7 +156,8 @@ impl<H: DataHost> Step<'_, H> {
         if let RestoreChoice::WholeCopy(_) = choose_restore(task, &self.host.copies().await?) {
             return Ok(());
         }
-        // The message advises deleting the copy, which the host refuses while the restart needs it.
+        // The message offers `delete-copy`, which the host refuses for a copy that a restart still
+        // uses. Release the copy, so that the command works.
         self.records.release_copy(&copy)?;
         Err(Objection::Failed(DataError::unavailable(format!(
             "copy {copy} is only partly restored. Run `aegis-updates rollback` to complete the restore. \
@@ -163,13 +177,16 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns the restore that undoes a forbidden one, which may have begun while it was still allowed.
+/// Returns the restore that undoes a forbidden `restore`, which may have partly run before it became
+/// forbidden.
 ///
-/// Before the restore of a `--back-up-data` copy `X`, step 2 saves the live files as `replaced-X`. Putting
-/// those back gives the database its whole replication log. Without that copy, there is nothing to undo.
+/// Before the restore of a `--back-up-data` copy `X`, step 2 saves the live files as `replaced-X`.
+/// Restoring `replaced-X` gives the database its whole replication log back. If there is no such copy,
+/// this returns `None`.
 ///
-/// If one plan made and restored `X` twice, `replaced-X` dates from the first time, and this returns to
-/// those older files. The newer ones are not lost: step 2 has kept them in a numbered copy.
+/// If one plan restores `X` twice, `replaced-X` still holds the files from before the first restore,
+/// and the database returns to those. The files from before the second restore are not lost: step 2 has
+/// saved them in a separate, numbered copy.
 fn undo_of(restore: &Restore, copies: &[CopyInfo]) -> Option<Restore> {
     let saved = copies.iter().find(|it| it.id == restore.copy.replaced())?;
     Some(Restore::everything(&saved.id))

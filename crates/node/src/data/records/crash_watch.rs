@@ -1,7 +1,13 @@
-//! The record of the database's current run: which process it is, and what it last held (R24, R31).
+//! The record of the database's current *run* (one process of the database), with which the host
+//! detects data that a crash has lost.
 //!
-//! Aegis rewrites its files in place, and starts healthy on an empty one. After a crash, neither the
-//! files nor the next process show what the node should hold, so the host compares them with this record.
+//! Aegis rewrites its files in place, so a crash can leave a file *torn* (empty or cut off), and Aegis
+//! then starts healthy without that data. Neither the files nor the next run show what the node should
+//! hold. The host therefore *follows* each run: it stores a *reading*, the record counts of each
+//! *model* (kind of data, such as `sql`), and compares the next run with that reading.
+//!
+//! `Records` is the stored state of the data checks, and contains the `CrashWatch`. Its *outbox* holds
+//! the findings that are waiting to be reported to the cluster.
 //!
 //! ```text
 //! a restart is verified, or       the run exits:          the next run is counted
@@ -23,31 +29,35 @@ use super::Records;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrashWatch {
-    /// The copy that the last planned restart made.
+    /// The copy of the data directory that the last planned restart made. It can restore what a crash
+    /// loses.
     copy: Option<CopyId>,
     /// The models that have records in that copy.
     in_copy: BTreeSet<String>,
-    /// No rollback can use that copy, so it stays only until the restart's plan has ended.
+    /// No rollback can use `copy`. It is kept only in case of a crash, until the restart's plan has
+    /// ended.
     is_copy_unusable: bool,
-    /// That plan has ended and left the node healthy, or there was none.
+    /// The restart's plan has ended and left the node healthy, or no plan started this run.
     #[serde(default)]
     has_plan_ended: bool,
-    /// The last reading of the stored models. It is empty until a run has been counted.
+    /// The last reading of the models that are stored in files. It is empty until a run has been
+    /// counted.
     held: Reading,
     held_at_unix_ms: u64,
-    /// The run that was counted then. `None` from its exit until the next run is counted.
+    /// The run that `held` describes. `None` from that run's exit until the next run is counted.
     run: Option<Run>,
     /// That run's binary, if it is known.
     #[serde(default)]
     binary: Option<Digest>,
-    /// A run has exited outside a planned restart. In a plan this stays set, to be reported only once.
+    /// A run has exited outside a planned restart. The flag stays set until the plan ends, so that a
+    /// plan reports `Finding::UnsavedExit` only once. Outside a plan, the next reading clears it.
     has_crashed: bool,
-    /// What the files have shown since the exit.
+    /// What the inspections since the exit have found, such as the models with torn files.
     #[serde(default, skip_serializing_if = "ExitFiles::is_empty")]
     files: ExitFiles,
 }
 
-/// What one run held.
+/// A reading, with the run and the binary from which it was taken.
 pub(crate) struct RunReading {
     pub run: Run,
     pub binary: Digest,
@@ -130,7 +140,8 @@ impl Records {
         self.crash_watch = watch;
     }
 
-    /// Records that the restart's plan has ended, and returns its copy if that now has no use.
+    /// Records that the restart's plan has ended. Returns the restart's copy if it was kept only for
+    /// that plan, so that the caller can delete it.
     pub(crate) fn record_plan_end(&mut self) -> Option<CopyId> {
         let watch = self.crash_watch.as_mut()?;
         watch.has_plan_ended = true;
@@ -139,8 +150,9 @@ impl Records {
         watch.copy.clone().filter(|_| is_unusable)
     }
 
-    /// Keeps a copy that no rollback can use until the plan ends. Returns false for any other copy
-    /// than the watch's own.
+    /// Marks `copy`, which no rollback can use, to be kept until the plan ends, because a crash may
+    /// still need it. Returns false, and does nothing, unless it is the copy of the last planned
+    /// restart.
     pub(crate) fn keep_while_watching(&mut self, copy: &CopyId) -> bool {
         let watch = self.crash_watch.as_mut();
         let Some(watch) = watch.filter(|it| it.copy.as_ref() == Some(copy)) else {
@@ -150,7 +162,8 @@ impl Records {
         true
     }
 
-    /// Stops offering the restart's copy, unless it is among the `existing` ones.
+    /// Forgets the restart's copy if it is not among the `existing` copies, so that a deleted copy is
+    /// never offered for a restore.
     pub(crate) fn forget_watched_copy_unless_in(&mut self, existing: &[CopyInfo]) {
         if let Some(watch) = &mut self.crash_watch {
             let exists = |id: &CopyId| existing.iter().any(|copy| copy.id == *id);
@@ -160,8 +173,9 @@ impl Records {
 
     /// Records that the followed run has exited, which makes a comparison due.
     ///
-    /// In a plan, this also renews the copy's seven days. Afterwards it does not, because a nightly
-    /// restart would keep the copy for good.
+    /// A copy normally expires after seven days. An exit during the plan restarts that period for the
+    /// restart's copy, and the first such exit is reported. A later exit does not extend the period,
+    /// because a nightly restart would then keep the copy forever.
     pub(super) fn record_run_exit(&mut self, unix_ms: u64) {
         let Some(watch) = &mut self.crash_watch else {
             return;
@@ -191,8 +205,9 @@ impl Records {
         self.record_crash_findings(losses);
     }
 
-    /// Puts findings in the outbox. If the copy has the records of a lost model, it is offered for a
-    /// restore, and stays until an operator deletes it.
+    /// Puts findings in the outbox. If a finding reports the loss of a model that has records in the
+    /// restart's copy, that copy is offered to the operator for a restore (`restorable`). It then stays
+    /// until an operator deletes it (`retained`).
     pub(crate) fn record_crash_findings(&mut self, findings: Vec<Finding>) {
         for finding in &findings {
             if let Finding::Lost(lost) = finding
@@ -207,7 +222,8 @@ impl Records {
         self.outbox.add_findings(findings);
     }
 
-    /// Follows a run from this reading on.
+    /// Stores a new reading, of the same run or of its successor, and clears the results of the file
+    /// inspections.
     pub(crate) fn record_run_reading(&mut self, reading: RunReading) {
         if let Some(watch) = &mut self.crash_watch {
             watch.held = reading.held;
@@ -219,7 +235,8 @@ impl Records {
         }
     }
 
-    /// Stops offering an earlier copy of a model, because it was restored or has had a later loss.
+    /// Stops offering a copy from which to restore `model`. Called when the model has been restored, or
+    /// has had a later loss.
     pub(crate) fn forget_restorable(&mut self, model: &str) {
         self.restorable.remove(model);
     }
