@@ -1,5 +1,9 @@
-//! Probes the database's process, installed binary and health endpoint, and builds the health
-//! sample for the leader. The host state machine interprets the results.
+//! Probes the database's process, installed binary and health endpoint, and builds the health sample for
+//! the leader. The host state machine interprets the results.
+//!
+//! An old probe counts as unknown health, so each probe records its timing. It first *inspects* the
+//! process and the binary, which can be slow, and then sends the health request. The probe's *age* counts
+//! from that request if the inspection is still valid afterwards, and otherwise from the probe's start.
 
 use std::sync::atomic::Ordering;
 
@@ -20,7 +24,8 @@ use super::process::to_process;
 use super::{Executor, HostPaths};
 use crate::availability::readiness::{ReadinessSwitch, State};
 
-/// The health detail for a database that is down because its binary has no execute permission.
+/// The health detail for a database that is down because of a *start lock*: the daemon has removed the
+/// binary's execute permission, so that nothing starts it too early.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
@@ -35,7 +40,7 @@ impl Executor {
         // Identify the process first, so that a response from a previous process is never
         // attributed to this one.
         let inspected = self.inspect_process().await;
-        // Everything that may be slow precedes the request, from which the probe's age is measured.
+        // Do all slow work before the health request, so that it does not add to the probe's age.
         let found = inspected.as_ref().ok().and_then(|(running, _)| *running);
         let identity = found.map(|running| running.identity);
         let mut manager_state = self.process.manager_status().await;
@@ -58,12 +63,11 @@ impl Executor {
         } = self.adapter.probe(&peers, response_timeout).await;
         let is_unknown = unknown_reason.is_some();
         let waited_ms = (since_boot_ms() - asked_ms).min(response_timeout.0);
-        // The inspection is still valid if the same process runs, or if there was none and nothing
-        // responded. Only then is its duration reported, so that it does not count towards the
-        // probe's age.
+        // The inspection is still valid if the same process runs, or if no process was found and nothing
+        // responded. Only then does `inspected_ms` exclude the inspection from the probe's age.
         let is_confirmed = identity.map_or(!has_response, ProcessIdentity::is_running);
-        // The driver abandons a probe that takes longer than `INSPECTION_MAX` to inspect. A longer
-        // time means that the host was suspended, and must count towards the age.
+        // The daemon abandons a probe whose inspection exceeds `INSPECTION_MAX`. A longer time therefore
+        // means that the host was suspended, and the excess must count towards the age.
         let inspected_ms = if is_confirmed {
             (asked_ms - at_ms).min(INSPECTION_MAX.0)
         } else {
@@ -73,7 +77,8 @@ impl Executor {
         if let Some(aegis) = self.adapter.as_aegis().ok().filter(|_| health.healthy) {
             aegis.store_trust().await;
         }
-        // Report an error if the process and the health response contradict each other.
+        // Set `process_error` if the database's health is unknown: no process explains a healthy
+        // response, the request could not be made, or the process listens on another port.
         let (running, installed, process_error) = match inspected {
             Ok((None, installed)) if health.healthy => {
                 (None, installed, Some(self.process_not_found_message()))
@@ -83,8 +88,8 @@ impl Executor {
                 let process_error = match unhealthy_process {
                     Some(_) if is_unknown => unknown_reason,
                     Some(running) => match self.other_port(running.identity.pid).await {
-                        // The node is out of rotation already, and the cause may be a release that
-                        // hangs before it opens its client port. That must be rolled back.
+                        // On a drained node, the cause may be a new release that hangs before it opens
+                        // its client port. Report plain bad health, so that it is rolled back.
                         Some(port) if drained => {
                             health.detail += &format!(
                                 "; it listens on port {port}, but not on port {}",
@@ -155,8 +160,9 @@ impl Executor {
         run_blocking(move || proc::listens_elsewhere(pid, port)).await
     }
 
-    /// Describes a wrong port in the configuration. Such a node stays in rotation, because the same
-    /// wrong port on every host would otherwise drain the whole cluster.
+    /// Describes a wrong port in the daemon's configuration. That is reported as an error of the probe,
+    /// and not as bad health, because the same mistake on every host would otherwise drain the whole
+    /// cluster.
     fn wrong_port_message(&self, actual_port: u16) -> String {
         let port = self.paths.port;
         format!(
@@ -198,8 +204,9 @@ impl Executor {
         (!arguments.is_empty()).then(|| CommandLine::parse(&arguments).peers)
     }
 
-    /// Builds the health sample that is sent to the leader every second, from the latest `probe`
-    /// and the `ledger`, the host's record of its update progress.
+    /// Builds the health sample that is sent to the leader every second. It combines the latest `probe`,
+    /// the `ledger` (the host's record of its update progress) and the `switch`, which holds the
+    /// readiness that load balancers see.
     pub(super) async fn build_sample(
         &self,
         ledger: &Ledger,
@@ -213,8 +220,8 @@ impl Executor {
             healthy,
             drained,
         } = probe.database.clone();
-        // A data loss is first recorded by the data checks (the protector), and then moves to the
-        // ledger. Read both before the first `await`, or a loss could be missed in both.
+        // The protector, which runs the data checks, records a data loss first and later moves it to the
+        // ledger. Read both before the first `await`, or a loss that moves meanwhile would be missed.
         let data = self.protector.as_ref().map(|it| it.status_with(ledger));
         // The leader counts the nodes that serve clients. A database that reports healthy counts
         // even if its process was not found.
@@ -224,21 +231,22 @@ impl Executor {
             .filter(|_| probe.reports_healthy);
         let artifacts = self.paths.artifacts.clone();
         let space = run_blocking(move || free_space(&artifacts)).await;
-        // If the database crashed as its group's leader, its start may be held to protect newer
-        // data on its followers. `hold` is the explanation.
+        // If the database crashed as the leader of its own replication group, the daemon may delay its
+        // start, so that it does not overwrite newer data on its followers. `hold` is the explanation.
         let hold = match probe.process {
             None => self.crashed_leader_hold().await,
             Some(_) => None,
         };
-        // The leader assumes that a node with a problem will not recover without help. A pending
-        // import of secrets does end automatically, so it is reported only while clients are
-        // affected.
+        // After a restart, the daemon imports the secrets that Aegis has forgotten. The leader assumes
+        // that a reported problem needs an operator, but a pending import ends automatically. It is
+        // therefore reported only while the node serves clients without their secrets.
         let is_serving = healthy && switch.current().state == State::Ready;
         let protector = self.protector.as_ref().filter(|_| is_serving);
         let due_import = protector.and_then(|it| it.secrets.describe_due_import());
         let replication = probe.replication.as_ref().filter(|_| healthy);
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
-        // Drift is a change to the process's settings that was made outside aegis-updates.
+        // Drift is a change to the process's settings that was made outside aegis-updates. It is no
+        // problem if the active plan has accepted it.
         let drift = probe.manager.drift.clone();
         let missing_data = ledger.data.missing_data.as_ref();
         let process_problem = || {
@@ -251,7 +259,8 @@ impl Executor {
                 .or(hold.clone())
         };
         let secrets = self.protector.as_ref().map(|it| &it.secrets);
-        // Only one problem is reported, so these are in order of priority.
+        // Only one problem is reported, so these are in order of priority. `self.follower` is the
+        // component that updates a binary file which several nodes of this host share.
         let problem = error_while_healthy
             .clone()
             .or(missing_data.map(|why| format!("{why}; the node stays out of rotation")))
@@ -300,7 +309,9 @@ impl Executor {
                             .and_then(|it| it.problem())
                             .map(|it| it.text),
                     );
-                    // During a step or a start lock, the daemon starts the database itself.
+                    // Advise the operator to start the database only if nothing delays that start, and
+                    // the daemon will not do it. The daemon does so in an update's step and after a start
+                    // lock.
                     let is_idle = ledger.step().is_none() || ledger.is_stopped_on_request();
                     if hold.is_none() && is_idle && !probe.manager.is_start_locked {
                         parts.extend(self.process.start_advice());

@@ -1,6 +1,9 @@
 //! The executor's actions on the database's traffic: draining the node (taking it out of rotation)
 //! and undraining it, waiting for connections to close, flushing, and asking the peer databases
 //! whether the node has rejoined.
+//!
+//! The adapter is the client for the database's API. The protector is the component that checks the data
+//! around a restart and shuts clients out meanwhile. A host may have no protector.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -25,36 +28,38 @@ use super::{Executor, handover};
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Most requests end within milliseconds, so the first polls are closer together.
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A connection from a peer's host that still sends this long after the drain is taken for a
-/// replica's, which sends acknowledgements continuously. A load balancer on that host would have
-/// stopped by then.
+/// A connection that still sends data this long after the drain is assumed to be a replica's, because a
+/// replica sends acknowledgements continuously. A load balancer would have stopped by then.
 const REPLICA_AFTER: Duration = Duration::from_secs(2);
-/// A load balancer keeps unused connections open, so one that is idle for this long is not awaited.
-/// If it is used after all, the restart still lets that request finish.
+/// A load balancer keeps unused connections open, so the drain does not wait for one that has been idle
+/// for this long. If a request arrives on it after all, the restart lets that request finish.
 const BALANCER_IDLE_MS: u32 = 200;
-/// The timeout for telling Aegis that it is drained. Its peers only display that mark, so a slow
-/// peer must neither fail nor prolong the drain.
+/// The timeout for marking an Aegis node as drained. Aegis's peers only display that mark, so a slow peer
+/// must neither fail nor prolong the drain.
 const DRAIN_MARK_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Executor {
-    /// Starts the listener, the process that shuts clients out during the restart, while the node
-    /// still serves. Notes whether it will make clients wait, and whether hooks drive a load
-    /// balancer. `needless_waits` uses both to shorten the drain.
+    /// Starts the listener, the process that shuts clients out during the restart, while the node still
+    /// serves.
+    ///
+    /// If the listener will make clients wait instead of refusing them, the drain can skip some of its
+    /// waits for load balancers. This records that case for `Executor::needless_waits`, together with
+    /// whether the operator's hooks may control a load balancer, which would still need time.
     pub(super) async fn prepare_listener(&self) {
         let Some((protector, plan)) = self.protector.as_ref().zip(self.link.active_plan()) else {
             return;
         };
         let do_clients_wait = protector.fence.prepare_listener().await == Ok(true);
         let config = self.hook_runner.load_config().await;
-        // An unreadable configuration may have such hooks.
+        // If the configuration cannot be read, assume that it has drain hooks.
         let has_hooks =
             !config.is_ok_and(|(_, it)| it.after_drain.is_empty() && it.after_undrain.is_empty());
         self.clients_wait_in
             .send_replace(do_clients_wait.then_some((plan.id, has_hooks)));
     }
 
-    /// Moves the database's leadership away and drains it. Then runs the `after_drain` hook and the
-    /// plan's `before` hooks.
+    /// Moves the database's leadership to a peer, and drains the database. Then runs the host's
+    /// `after_drain` hook, and the `before` command of each of the plan's `hooks`.
     pub(super) async fn drain(
         &self,
         hooks: &[HookName],
@@ -86,11 +91,13 @@ impl Executor {
         intent.is_some_and(|intent| intent.hard_fork)
     }
 
-    /// Moves the primary role to a replica, if the database elects no leader itself.
+    /// Performs a *handover*, which moves the primary role to a replica, if the database holds no
+    /// elections. A failure is marked with `is_refusal`, which keeps even a rollback from stopping a
+    /// primary that still responds.
     ///
-    /// Callers run this outside their own timeout. That timeout would skip the abort of a hanging
-    /// transfer, and would report a failure that a rollback ignores, so the primary would be
-    /// stopped anyway.
+    /// Callers must not wrap this in their own timeout. That timeout would drop a hanging handover
+    /// without aborting it. It would also report an ordinary failure, which a rollback ignores, so the
+    /// primary would be stopped with the only current data.
     async fn require_handover(&self, time_limit: Millis) -> Result<(), Failure> {
         let Some(http) = handover::required_by(&self.adapter).filter(|_| !self.is_hard_fork())
         else {
@@ -135,7 +142,8 @@ impl Executor {
         if balancers.is_empty() {
             return self.wait_for_requests(time_limit).await;
         }
-        // A balancer on this host may poll one of its addresses, and connect to another.
+        // The known addresses are those from which balancers poll the daemon. A balancer on this host may
+        // reach the database from the loopback address instead.
         if balancers.iter().any(|it| is_local_address(*it)) {
             balancers.insert(Ipv4Addr::LOCALHOST.into());
         }
@@ -164,8 +172,8 @@ impl Executor {
             }
             sleep(poll_delay(started)).await;
             if let Ok(running) = list().await {
-                // If both sides have sent data since, the request has finished and this is a later
-                // one.
+                // If the client and the database have both sent data since the first listing, the awaited
+                // request has finished, and the connection now carries a later one.
                 awaited.retain(|client, first| {
                     running
                         .get(client)
@@ -200,7 +208,8 @@ impl Executor {
         let mut initial = BTreeSet::from_iter(clients.clone());
         let peers = self.replicating_hosts().await;
         loop {
-            // A replica's connection never closes, so stop awaiting those that keep sending.
+            // A database with its own replication log (`has_own_log`) has replicas whose connections
+            // never close. Stop waiting for the peers' connections that keep sending.
             if self.adapter.has_own_log()
                 && let Some(period) = started.elapsed().checked_sub(REPLICA_AFTER)
             {
@@ -244,7 +253,7 @@ impl Executor {
                 .iter()
                 .flat_map(|it| it.standby.peer_sources()),
         );
-        // A peer on any loopback address connects from this one.
+        // A peer that listens on any loopback address connects from 127.0.0.1.
         if self.adapter.has_own_log() && hosts.iter().any(IpAddr::is_loopback) {
             hosts.insert(Ipv4Addr::LOCALHOST.into());
         }
@@ -260,7 +269,7 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         self.require_handover(time_limit).await?;
         let flushed = async {
-            // The database may have been elected while its connections closed.
+            // The database may have been elected leader again since the drain.
             self.transfer_leadership().await?;
             if hands_over_work {
                 self.adapter.delegate().await?;

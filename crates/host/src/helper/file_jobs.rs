@@ -1,22 +1,33 @@
-//! The helper process's jobs on the data directory and its copies.
+//! The root helper's jobs on the database's data directory and on its saved copies.
 //!
-//! Only `Restore` discards live files, and only `Delete` discards a complete copy. The daemon decides
-//! on both, and stops the database before a restore. A restore fails before its first change if the
-//! copy is missing. It never changes the copy, so it can be repeated after a crash. It saves
-//! nothing itself: the `node` crate's `data::procedure` runs `Save` first, to keep the files that it replaces.
+//! | Term | Meaning |
+//! |---|---|
+//! | Live files | The files in the data directory |
+//! | Store | The directory that holds the copies |
+//! | Model | A kind of data, such as `sql`. Each model *claims* the paths in which it is stored |
+//! | Entry | A top-level file or directory of the data directory |
+//! | Trial | A test run of database binaries on a scratch copy, which is also kept in the store |
+//! | Converted copy | An export of one model's collections, in a form that an older binary reads |
 //!
-//! There is one exception. If the store has an unfinished restore (`CopyStore::has_unfinished_restore`), the first job
-//! that calls `Location::store`, even `List`, moves the remaining files into the data directory.
+//! Only `Restore` discards live files, and only `Delete` discards a complete copy. The daemon decides on
+//! both. Before a restore, it stops the database and runs `Save` to keep the files that will be replaced.
+//! A restore fails before its first change if the copy is missing. It never changes the copy, so it can
+//! be repeated after a crash.
+//!
+//! There is one exception. A store in the format of aegis-updates 0.1.0 can hold the files of an
+//! interrupted restore (`CopyStore::has_unfinished_restore`). The first job that calls `Location::store`,
+//! even `List`, moves those files into the data directory.
 //!
 //! A restore changes only the selected paths that differ from the copy:
 //!
-//! | `Change` | From a copy of the whole directory | From a converted model |
+//! | `RestoreChange` | From a copy of the whole directory | From a converted copy |
 //! |---|---|---|
 //! | `Write` | Made | Made |
 //! | `RemoveFile` | Made | Made only for a collection's file |
 //! | `RemoveDirectory` | Made | Never made |
 //!
-//! An entry of the copy that cannot be read fails the restore. It never counts as missing.
+//! If a path in the copy cannot be read, the restore fails. Treating that path as missing would delete
+//! its live file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -39,7 +50,8 @@ use serde_json::{Value, json};
 
 use super::other_files::Scope;
 
-/// In the helper's directory, the paths that restores have removed and no plan has reported yet.
+/// The file in the helper's directory that lists the paths which restores have removed, until a plan
+/// reports them.
 pub(crate) const REMOVED_FILE: &str = "removed";
 
 /// The data directory, and the user whose rights apply to it.
@@ -47,10 +59,11 @@ pub(crate) const REMOVED_FILE: &str = "removed";
 pub struct Location {
     pub path: PathBuf,
     pub owner: Option<Owner>,
-    /// The helper's directory, which is directly in `node.data_dir`.
+    /// The helper's working files are kept here. Its parent is the daemon's own directory,
+    /// `node.data_dir`.
     #[serde(default)]
     pub helper_dir: PathBuf,
-    /// The paths at which the daemon installs the database.
+    /// The paths at which the daemon installs the database's binary.
     #[serde(default)]
     pub binaries: Vec<PathBuf>,
 }
@@ -59,15 +72,15 @@ pub struct Location {
 pub enum FileJob {
     /// Lists the copies.
     List,
-    /// Reads what the adapter needs to know about the live files.
+    /// Reads the facts about the live files that the adapter needs in order to count the records.
     Survey,
     /// Finds out whether Aegis has completed a save since this Unix time, in milliseconds.
     HasSavedSince(u64),
-    /// Describes the files of Aegis's models: when each was written, and whether it is torn.
+    /// Describes the files of Aegis's models: when each was written, and whether it is empty or cut off.
     ModelFiles,
     /// Digests the files of Aegis's SQL databases.
     SqlDigest,
-    /// Lists the files that no model explains.
+    /// Lists the files that no model claims, among the live files or in a copy.
     OtherFiles(Files),
     /// Fails unless this many copies fit on the disk.
     CheckRoom { copies: u64 },
@@ -82,7 +95,7 @@ pub enum FileJob {
     /// Makes live files equal to those in the copy.
     Restore {
         copy: CopyId,
-        /// Names of models, or `./ENTRY` for files that no model explains. `None` selects everything.
+        /// The models to restore, or `./ENTRY` for an entry's unclaimed files. `None` selects everything.
         models: Option<BTreeSet<String>>,
     },
     /// Deletes a copy for good. A missing copy is no error, so the job can be repeated.
@@ -94,14 +107,16 @@ pub enum FileJob {
 }
 
 impl Location {
-    /// Returns the location for a database that is started with `launch`, if it is known.
+    /// Returns the location of a database that is started with `launch`. The directory is Aegis's
+    /// `--data-dir` argument, or else the `configured` one. Returns `None` if there is neither.
     pub(crate) fn find(
         adapter: &Adapter,
         configured: Option<&PathBuf>,
         launch: Option<&Launch>,
         helper_dir: &Path,
     ) -> Option<Self> {
-        // Another database may give these flags a different meaning.
+        // Only Aegis's arguments are parsed, because another database may give `--data-dir` another
+        // meaning.
         let from_arguments = launch
             .filter(|_| matches!(adapter, Adapter::Aegis(_)))
             .and_then(|launch| Some(launch.working_dir.join(CommandLine::of(launch).data_dir?)));
@@ -113,7 +128,7 @@ impl Location {
         })
     }
 
-    /// Returns a directory that holds no data yet, and so has no copies.
+    /// Returns the location of a directory that holds no data yet, and so has no copies.
     pub(crate) fn bare(path: PathBuf, launch: &Launch) -> Self {
         Self {
             path,
@@ -123,7 +138,8 @@ impl Location {
         }
     }
 
-    /// Opens the live data. This tool's own files are hidden, so no job copies or removes them.
+    /// Opens the live data. Any files of aegis-updates in it are left out, so no job copies or removes
+    /// them.
     pub(crate) fn open(&self) -> Result<DataDir, DataError> {
         let data = DataDir::open(&self.path, self.owner.clone())?;
         Ok(data.without(self.own_files()))
@@ -134,14 +150,15 @@ impl Location {
         OwnFiles::new(&self.path, binaries.chain(self.helper_dir.parent()))
     }
 
-    /// Opens the store of copies for changes. This moves it out of the data directory if possible, and
-    /// finishes its unfinished restore, if it has one.
+    /// Opens the store for changes. If the store is inside the data directory, this moves it out if
+    /// possible. It also finishes the interrupted restore of a 0.1.0 store.
     pub(super) fn store(&self, data: &DataDir) -> Result<CopyStore, DataError> {
         Ok(CopyStore::create(data, files::parent(&self.helper_dir))?)
     }
 
-    /// Records a removal before it happens, because a repeated restore no longer finds the file. A
-    /// full disk must not stop the restore.
+    /// Appends `entry` to `REMOVED_FILE`. This runs before the removal, because a restore that is
+    /// repeated after a crash no longer finds the file. Errors are ignored, so that a full disk does not
+    /// stop the restore.
     fn note_removal(&self, entry: &Path) {
         let path = self.helper_dir.join(REMOVED_FILE);
         let line = entry.to_string_lossy().replace(char::is_control, "?") + "\n";
@@ -151,10 +168,11 @@ impl Location {
 }
 
 impl FileJob {
-    /// Whether the job must wait for other jobs on the copies.
+    /// Whether the job must take the lock that lets only one job at a time use the store.
     ///
-    /// `List` waits only if it may have a restore to finish, because a trial can keep the lock for minutes.
-    /// No job starts that kind of restore, so none appears after the check.
+    /// A trial can keep that lock for minutes, so `List` takes it only if it may have to finish the
+    /// interrupted restore of a 0.1.0 store. No job leaves such a restore, so none can appear after this
+    /// check.
     pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
         match self {
             Self::Survey | Self::HasSavedSince(_) | Self::ModelFiles | Self::SqlDigest => false,
@@ -211,8 +229,8 @@ impl FileJob {
             }
             Self::Save { id, kind, binary } => {
                 let store = store()?;
-                // A repeated job finds its copy, and needs no more room. After any error here,
-                // `save` still looks for the copy itself, and never overwrites it.
+                // A repeated job finds its copy, and needs no more disk space. If this lookup fails for
+                // another reason, no copy is at risk: `save` checks again, and never overwrites one.
                 if store.files_of(id).is_err() {
                     wait_for_room(&data, &store, 1, &is_wanted)?;
                 }
@@ -235,30 +253,35 @@ impl FileJob {
     }
 }
 
-/// Returns a test for whether a path belongs to the `models` of a `FileJob::Restore`.
+/// Returns a test for whether the `models` of a `FileJob::Restore` select a path.
 ///
-/// | Selection | Paths | `vault`, `audit_logs`, `staging`, `tmp` | `timeseries/cold` |
+/// The table shows two special cases. Four entries are unclaimed, but outside `Scope`, the set of files
+/// that the data checks examine because no record count covers them. `timeseries/cold` holds old
+/// time-series points. It is in `Scope` although the `timeseries` model claims its parent.
+///
+/// | Selection | Selected paths | `vault`, `audit_logs`, `staging`, `tmp` | `timeseries/cold` |
 /// |---|---|---|---|
 /// | `None` | All | Yes | Yes |
 /// | A model | Those that it claims | No | With `timeseries` |
 /// | `other-files` | Those that no model claims | Yes | No |
 /// | `./ENTRY` | Those of the entry that are in `Scope` | No | With `./timeseries` |
 ///
-/// An operator selects `other-files`, which also holds the models that claim no files. The `node` crate's rule
-/// selects `./ENTRY`, and so restores only what it has judged. It judges the cold tier because no count
-/// covers it. That tier still returns with its model, because Aegis moves points between the two.
+/// An operator selects `other-files`. The data checks select `./ENTRY`, so that they restore only files
+/// that they have examined. `timeseries/cold` is also restored with its model, because Aegis moves points
+/// between that directory and the model's other files.
 fn selector(adapter: &Adapter, models: Option<&BTreeSet<String>>) -> impl Fn(&Path) -> bool {
     let (model_files, scope) = (adapter.model_files(), Scope::of(adapter));
     move |path: &Path| {
         let Some(models) = models else { return true };
         let entry = format!("{PATH_PREFIX}{}", entry_of(&path.to_string_lossy()));
-        // A model may claim a part of the entry, and that part stays as it is.
+        // A model may claim a part of the entry, and `./ENTRY` does not select that part.
         let is_unexplained = scope.as_ref().is_some_and(|it| it.contains(path));
         models.contains(model_of(&model_files, path)) || (is_unexplained && models.contains(&entry))
     }
 }
 
-/// Applies the table at the top of this file to each path that differs from the copy.
+/// Restores each selected path that differs from the copy, as far as `is_allowed` permits, and records
+/// the removals.
 fn restore(
     location: &Location,
     data: &DataDir,
@@ -278,11 +301,11 @@ fn restore(
     Ok(data.restore(&saved, &may_change)?)
 }
 
-/// Whether `copy` justifies this change to a selected path. A converted copy is an export of collections,
-/// each in `MODEL/NAME.json`, so the absence of anything else from it is no reason to remove that.
+/// Whether a restore from `copy` may make this change to a selected path. A converted copy holds only
+/// collections, each in `MODEL/NAME.json`, so any other path that it lacks must not be removed.
 ///
-/// Removing a `NAME.json` is safe only because `conversion::export` also copies the files that the
-/// database has not read. Otherwise, the restore would delete an unreadable collection.
+/// A `NAME.json` that it lacks is safe to remove only because `conversion::export` also copies the files
+/// that the database could not read. Otherwise, the restore would delete an unreadable collection.
 fn is_allowed(copy: &CopyId, path: &Path, change: RestoreChange) -> bool {
     let is_json = path.extension().is_some_and(|it| it == "json");
     let names_collection = is_json && path.components().count() == 2;
@@ -293,7 +316,7 @@ fn is_allowed(copy: &CopyId, path: &Path, change: RestoreChange) -> bool {
     }
 }
 
-/// Returns the model that a path in the data directory belongs to.
+/// Returns the model that claims a path in the data directory, or `OTHER_FILES` if none does.
 pub(crate) fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path: &Path) -> &'a str {
     let mut models = model_files.iter();
     let model = models.find(|(_, files)| files.iter().any(|file| path.starts_with(file)));

@@ -1,5 +1,5 @@
-//! Runs a *trial*, which shows what binaries would do to the data without touching it. They start one
-//! after the other on a scratch copy, and the records that each one finds are counted.
+//! Runs a *trial*, which shows what database binaries would do to the data, without touching it. Each
+//! *step* starts one binary on the same scratch copy, and counts the records that the binary finds.
 //!
 //! This file is the outer half, in the root helper. It makes the copy, runs this program again in
 //! private namespaces (`sandbox`), and removes the copy. `trial_steps` is the half that runs inside.
@@ -36,22 +36,27 @@ pub struct TrialJob {
     /// Whether the scratch copy is made from the live files or from a stored copy.
     pub files: Files,
     pub steps: Vec<Step>,
-    /// The data models (kinds of data, such as `sql`) whose content the first two steps also hash.
+    /// The data models (kinds of data, such as `sql`) whose content the first two steps also hash, so
+    /// that the caller can compare what two binaries read.
     pub digests: BTreeSet<String>,
-    /// The last binary is stopped cleanly, like the others.
+    /// Whether to stop the last binary cleanly too, so that the trial shows what it saves. Otherwise it
+    /// is killed, because no later step reads its files.
     #[serde(default)]
     pub stops_last: bool,
     /// A model that the trial's only step exports, in a form that an older binary can read.
     #[serde(default)]
     pub conversion: Option<Conversion>,
+    /// The step whose restart is timed, for a forecast of the real restart's duration.
     #[serde(default)]
     pub timing: Option<Timing>,
     /// The node is serving, so the trial runs at a low priority.
     #[serde(default)]
     pub is_background: bool,
-    /// The items, such as tables, that earlier counts have found.
+    /// The tables and metrics that earlier counts have found. Aegis cannot list them, so the trial has to
+    /// ask for them by name.
     #[serde(default, rename = "known")]
     pub known_items: KnownItems,
+    /// The process manager's restrictions on the live database, which the sandbox repeats.
     pub confinement: Confinement,
     /// The database's address. It is resolved in advance, because DNS is unreachable in the
     /// sandbox.
@@ -70,8 +75,9 @@ pub struct Step {
     pub launch: Launch,
 }
 
-/// Copies the data, runs this program again inside the namespaces, and removes the copy. The trial
-/// is cancelled once `is_wanted` returns false.
+/// Copies the data, runs the steps inside the namespaces, and removes the copy. Also saves a requested
+/// export, and adds to the outcome how long a real copy would take and which models were copied
+/// incompletely. The trial is cancelled once `is_wanted` returns false.
 pub(crate) async fn run(
     trial: &TrialJob,
     adapter: &Adapter,
@@ -87,7 +93,8 @@ pub(crate) async fn run(
     let data = trial.location.open()?;
     let store = trial.location.store(&data)?;
     let _room = reserve_scratch(&data, &store, trial.is_background, &is_wanted)?;
-    // Refuse to run if a second database would not fit in memory.
+    // Refuse to run if a second database would not fit in memory. If the live database's memory use is
+    // unknown, the size of its files is the estimate.
     let needed_bytes = match trial.memory_bytes {
         Some(bytes) => bytes,
         None => data.disk_usage()?,
@@ -130,10 +137,10 @@ pub(crate) async fn run(
         sleep(Duration::from_secs(1)).await;
         store.remove_scratch()?;
     }
-    // The live database kept writing during the copy. A file is *torn* if its copy may be
-    // incomplete, so a failure to read it says nothing about the binary. That includes a file that
-    // was copied empty and has been written since: the database had truncated it in order to
-    // rewrite it.
+    // The live database kept writing during the copy. A file is *torn* if its copy may be incomplete, so
+    // a failure to read it says nothing about the binary. That includes a file that was copied empty and
+    // has been written since: the database had truncated it in order to rewrite it. The outcome names the
+    // models of the torn files, and leaves out `OTHER_FILES`, which stands for the files of no model.
     let was_rewritten = |path: &&PathBuf| {
         let now = data.inspect(path).ok().flatten();
         now.is_some_and(|now| now.len() > 0 || now.modified().is_ok_and(|at| at > copied_at))
@@ -145,7 +152,7 @@ pub(crate) async fn run(
     let torn = torn.filter(|model| *model != OTHER_FILES);
     let mut outcome = outcome?;
     outcome.torn = torn.map(str::to_owned).collect();
-    // The steps have timed everything but the copy that a real restart makes.
+    // A real restart also copies the data directory, which the steps have not timed. Estimate that time.
     if let Some(times) = &mut outcome.times {
         times.copy = match (store.root(), data.disk_usage()) {
             (Ok(root), Ok(bytes)) => time_copy(&root, bytes, copy_time),
@@ -177,7 +184,8 @@ async fn enter_namespaces() -> Result<TrialOutcome, DataError> {
     if let Ok(outcome) = serde_json::from_slice(&output.stdout) {
         return outcome;
     }
-    // Either this host allows no sandbox at all, or this one was killed.
+    // The process printed no result. Either this host allows no sandbox, which `probe` reports as its
+    // error, or the process was killed.
     sandbox::probe().await?;
     Err(DataError::failed(describe_failure("the sandbox", &output)))
 }

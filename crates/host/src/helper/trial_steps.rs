@@ -7,6 +7,9 @@
 //!
 //! There are two kinds of failure. A binary that exits, hangs or serves no data is a result, and is
 //! recorded in the `TrialOutcome`. A `DataError` means that the trial itself could not be carried out.
+//!
+//! A *model* is a kind of data, such as `sql`. A `Reading` holds one binary's record counts for each
+//! model.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -52,7 +55,8 @@ struct Runner<'a> {
     install: &'a Install,
     /// The scratch copy.
     data: DataDir,
-    /// The items, such as tables, that the daemon or an earlier step has found.
+    /// The tables and metrics that the daemon or an earlier step has found. Aegis cannot list them, so a
+    /// count asks for them by name.
     known_items: KnownItems,
     began_unix_ms: u64,
     /// How long the last stop took.
@@ -70,18 +74,19 @@ struct Running {
     times: RestartTimes,
 }
 
-/// The first process inside the namespaces. Prints the result of the steps as JSON.
+/// Runs as the first process inside the namespaces, and prints the result of the steps as JSON.
 pub(crate) async fn run_isolated(
     trial: &TrialJob,
     adapter: &Adapter,
     install: &Install,
 ) -> anyhow::Result<()> {
-    // Outside a new PID namespace, the mounts would hide the live data from the host.
+    // Any other PID means that this process is not in the new namespaces. Its mounts would then hide the
+    // live data from the whole host.
     if std::process::id() != 1 {
         bail!("--isolated is only valid inside the rehearsal's namespaces");
     }
     std::thread::spawn(|| {
-        // Standard input closes when the outer helper dies.
+        // Exit with the parent process, whose death closes standard input.
         let _ = io::copy(&mut io::stdin(), &mut io::sink());
         std::process::exit(1);
     });
@@ -102,7 +107,8 @@ async fn run_steps(
         groups: Vec::new(),
     };
     let owner = switchable(trial.location.owner.as_ref());
-    // These come first, because the scratch copy will hide whatever is in the data directory.
+    // Locate aegis-updates' own files and open the releases before `isolate`. They may be in the data
+    // directory, which the scratch copy will hide.
     let own_files = trial.location.own_files();
     let releases = Vec::from_iter(trial.steps.iter().map(open_release));
     sandbox::isolate(&trial.location.path, owner, &trial.confinement).await?;
@@ -129,7 +135,8 @@ async fn run_steps(
 }
 
 impl Runner<'_> {
-    /// Starts, counts and stops one binary, and adds its result to the outcome.
+    /// Starts one binary, counts its records and stops it, and adds the result to the outcome. If the job
+    /// times this step, also records how long each part of a restart takes.
     async fn run_step(
         &mut self,
         index: usize,
@@ -142,7 +149,9 @@ impl Runner<'_> {
         adapter.add_trial_login(&self.data, &mut launch.environment)?;
         // The last binary usually needs no clean stop, because no later step reads its data.
         let needs_stop = trial.stops_last || index + 1 < trial.steps.len();
-        // Files that no count covers are listed after a clean stop, with whether the binary opened them.
+        // `scope` selects the files that belong to no model, and so are not counted. `watch` notes which
+        // of them the binary opens. Both are reported after a clean stop, to show data that a binary
+        // ignores.
         let scope = Scope::of(adapter).filter(|_| needs_stop);
         let watch = scope
             .as_ref()
@@ -165,7 +174,9 @@ impl Runner<'_> {
         let timing = trial.timing.as_ref();
         let timing = timing.filter(|it| it.step == index && result.is_ok());
         if let Some(vault) = timing.and_then(|it| it.vault.as_ref()) {
-            // The next binary finds a vault that this one has written, as it would after an import.
+            // A real restart imports the secrets into Aegis's vault, so time that with placeholder
+            // secrets. They stay in the copy, where the next binary finds them as it would after a real
+            // import.
             running.times.secrets = time_secrets(adapter.as_aegis()?, vault).await;
         }
         let previous_stop = self.last_stop;
@@ -179,12 +190,14 @@ impl Runner<'_> {
                 adapter.survey_stopped(&self.data, reading);
             }
         } else if timing.is_some() && previous_stop.is_none() {
-            // This stop is only timed, so it cannot fail the trial.
+            // The timing needs the duration of a stop, and no earlier step has provided one. This stop is
+            // only measured, so it cannot fail the trial.
             let _ = stop(&mut running.child, CLIENT_WAIT.min(trial.stop_timeout)).await;
             self.last_stop = Some(stop_began.elapsed());
         }
         if timing.is_some() {
-            // A real restart stops the previous binary. Without one, this binary's stop stands in.
+            // A real restart stops the previous binary. If the trial had none, use this binary's stop
+            // time.
             running.times.stop = previous_stop.or(self.last_stop).unwrap_or_default();
             self.outcome.times = Some(running.times);
         }
@@ -215,14 +228,16 @@ impl Runner<'_> {
         match self.read(running).await {
             Ok(reading) => {
                 let run = Some(Box::new(TrialRun {
-                    // Another database's version may come from the installed file or from its
-                    // cluster, and neither describes the binary in the sandbox.
+                    // Only Aegis is sure to report the running binary's version. Another database's may
+                    // come from the installed file or from its cluster.
                     version: version.filter(|_| adapter.as_aegis().is_ok()),
                     restart_ms: restart_time.as_millis() as u64,
                     refuses_login: adapter.as_aegis().is_ok_and(|it| it.refuses_live_login()),
                 }));
                 Ok(Ok(Reading { run, ..reading }))
             }
+            // A failed count is the binary's failure only if the binary has exited or sent an invalid
+            // response. Any other error is the trial's own.
             Err(why) => match running.child.try_wait() {
                 Ok(Some(status)) => Ok(Err(anyhow!("exited ({status})"))),
                 _ if matches!(why, DataError::BadResponse { .. }) => {
@@ -233,7 +248,9 @@ impl Runner<'_> {
         }
     }
 
-    /// Counts the records, and hashes or exports the models that the job names. Times each part.
+    /// Counts the records, and hashes or exports the models that the job names. Only the first two steps
+    /// hash, because only their binaries are compared. Records the times of the start, the count and the
+    /// hashing.
     async fn read(&self, running: &mut Running) -> Result<Reading, DataError> {
         let (adapter, data, times) = (self.adapter, &self.data, &mut running.times);
         times.start = running.started.elapsed();
@@ -311,8 +328,8 @@ async fn start(
     spawn_session(&mut command).await.map_err(start_error)
 }
 
-/// Returns the user to switch to. In a user namespace there is none: it denies `setgroups` and maps
-/// a single user, which is already the database's.
+/// Returns `owner` if this process can switch to that user. In a user namespace it cannot, and need not:
+/// the namespace denies `setgroups` and maps a single user, which is already the database's.
 fn switchable(owner: Option<&Owner>) -> Option<&Owner> {
     let mode = fs::read_to_string("/proc/self/setgroups");
     owner.filter(|_| mode.is_ok_and(|mode| mode.trim() == "allow"))
@@ -344,8 +361,8 @@ async fn wait_until_healthy(
     })
 }
 
-/// Counts the started database's records. Also returns the survey of its files, which the count
-/// uses. Fails if no model can be counted.
+/// Counts the started database's records. Also returns the *survey*, the facts that the count has read
+/// from the database's files. Fails if no model can be counted.
 async fn count(
     adapter: &Adapter,
     data: &DataDir,
@@ -359,7 +376,8 @@ async fn count(
         not_before: None,
         unix_ms: unix_ms(),
     };
-    // The survey blocks, so it must not run while a request's timeout does.
+    // The survey blocks the thread, so it runs before the count's requests, which could otherwise time
+    // out.
     let survey = Survey::after_start(started_unix_ms, || adapter.survey(data))
         .await
         .map_err(DataError::from);

@@ -1,5 +1,5 @@
 //! Writes a plan's notes about the copies of the data directory: where a copy is, when it expires,
-//! and which files a restore has deleted.
+//! and which files a restore has deleted. Also checks that a rollback's copy can be trusted.
 //!
 //! The host makes a *copy* while the database is stopped for a restart, so that a rollback can
 //! restore the files. The *store* is the directory that holds a node's copies. Only the root
@@ -55,8 +55,8 @@ fn store_pattern(store: &Path) -> String {
 }
 
 impl Session<'_> {
-    /// Returns the warnings about the store, for example that it is inside the data directory.
-    /// Returns none if the helper fails.
+    /// Returns the warnings about the store, for example that it is inside the data directory. Returns an
+    /// empty list if the root helper fails.
     pub(super) async fn store_notes(&self) -> Vec<StoreNote> {
         self.file_job(FileJob::Notes).await.unwrap_or_default()
     }
@@ -67,7 +67,7 @@ impl Session<'_> {
         let copy = copies.iter().find(|copy| copy.id == id)?;
         let expires = !self.state.records.is_held(copy);
         let data_dir = self.state.location()?.path;
-        // If the daemon's sandbox hides the store, the note stays vague. Asking the root helper would
+        // If the daemon's sandbox hides the store, the note names no path. Asking the root helper would
         // delay the clients, which are still waiting for the restart to end.
         let store = run_blocking(move || store_paths(&data_dir).ok()?.into_iter().next()).await;
         let place = match &store {
@@ -95,18 +95,20 @@ impl Session<'_> {
             let all = BTreeSet::from_iter(text.lines().map(Path::new));
             tracing::info!(files = ?all, "a restore removed files that its copy lacks");
             let _ = files::remove_durably(&path);
-            // A deleted directory stands for everything in it.
+            // Name a deleted directory, but not the paths inside it.
             let topmost = all.iter().filter(|it| !all.contains(files::parent(it)));
             (!all.is_empty()).then(|| Removed(topmost.map(PathBuf::from).collect()))
         })
         .await
     }
 
-    /// Fails if a rollback to `target` needs a `--back-up-data` copy that cannot be trusted, because
-    /// another user can write to its store.
+    /// Fails if the only copy for a rollback to the binary `target` cannot be trusted, because another
+    /// user can write to its store.
     ///
-    /// This is for a database whose records cannot be counted. The rollback would otherwise find no
-    /// copy and start the old binary on the new binary's files, and no check would show a loss.
+    /// If a database's records cannot be counted, its rollback relies on the copy of the whole directory
+    /// that `--back-up-data` makes. Untrusted copies are never listed. Without this check, the rollback
+    /// would find no copy and start the old binary on the new binary's files, and no count would show a
+    /// loss.
     pub(super) async fn check_whole_copy_is_usable(
         &mut self,
         target: Digest,

@@ -1,9 +1,10 @@
 //! Measures whether other work on the machine has slowed a rehearsal down.
 //!
-//! A *rehearsal* times a restart by running the database's binaries on a copy of the data, in
-//! so-called *trials*. A forecast of a very slow restart pauses the plan. But trials run at low
-//! priority, and all nodes of one machine rehearse at once, although they restart in turn. Either
-//! can multiply the measured time, and such a forecast must not pause the plan.
+//! A *rehearsal* forecasts the duration of a restart from *trials*, which run the database's binaries on
+//! a copy of the data. A forecast of a very slow restart pauses the plan. But trials run at low priority,
+//! and all nodes of one machine rehearse at once, although they restart in turn. A busy processor or
+//! another node's trial can therefore multiply the measured time, and such a forecast must not pause the
+//! plan.
 
 use std::fs;
 use std::time::Duration;
@@ -56,11 +57,11 @@ impl MachineLoad {
         }
     }
 
-    /// Returns `measured` minus the time in which the rehearsal competed with other work.
+    /// Returns the `measured` time minus the time in which the rehearsal competed with other work.
     ///
-    /// Returns `None` if there are no samples, or if the machine was often busy. A forecast
-    /// extrapolates from short measurements and so multiplies a delay, which a subtraction would
-    /// not undo.
+    /// Returns `None` if there are no samples, or if the rehearsal competed for more than a tenth of its
+    /// time. A forecast scales short measurements up, together with any delay in them, so subtracting a
+    /// large delay once would not correct it.
     pub(super) fn undisturbed(&self, measured: Duration) -> Option<Duration> {
         let is_alone = self.contended <= self.sampled / CONTENDED_DIVISOR;
         (is_alone && !self.sampled.is_zero()).then(|| measured.saturating_sub(self.contended))

@@ -1,8 +1,9 @@
 //! Warns an operator who previews a rolling update about data checks that are limited or cannot run
 //! on this host.
 //!
-//! The checks count the records around a restart, rehearse the update on a copy of the data, and
-//! store the writes that peers replicate while the database is down.
+//! The checks count the records around a restart, rehearse the update on a copy of the data, and store
+//! the writes that peers replicate while the database is down. The *listener* is the process that stores
+//! those writes. Its firewall rules divert them to it, and keep clients out during the restart.
 
 use std::time::Duration;
 
@@ -36,7 +37,9 @@ impl DataPreview {
         }
     }
 
-    /// Returns the warnings for the operator, from the cache if it is recent.
+    /// Returns the warnings for the operator, from the cache if it is recent. Besides those about the
+    /// data checks, they cover a rejoin that cannot be checked, and the setup of a database other than
+    /// Aegis.
     pub async fn warnings(&self) -> Vec<String> {
         let mut cache = self.cache.lock().await;
         if let Some((collected_at, warnings)) = &*cache
@@ -61,16 +64,15 @@ impl DataPreview {
     /// Whether the cached `warnings` report a refused login that is no longer refused. An operator
     /// who has just corrected the credentials should not see the old warning.
     ///
-    /// The check is cheap enough to bypass the cache, because the adapter does not resend a login
-    /// that was refused.
+    /// This check may run for every preview, because the adapter (the database's client) does not resend
+    /// credentials that the database has refused.
     async fn is_login_corrected(&self, warnings: &[String]) -> bool {
         warnings.contains(&count_warning(&DataError::LoginRefused))
             && self.adapter.probe_count().await != Err(DataError::LoginRefused)
     }
 
-    /// Tests what the data checks need, and warns about each test that fails: counting the records,
-    /// the sandbox of the rehearsal, and the listener, whose firewall rules keep clients out and
-    /// divert the peers' writes. The root helper runs the last two tests.
+    /// Tests what the data checks need, and warns about each test that fails: counting the records, the
+    /// sandbox of the rehearsal, and the listener. The root helper runs the last two tests.
     async fn collect_warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
         match self.adapter.probe_count().await {
@@ -98,7 +100,8 @@ impl DataPreview {
                 ));
             }
         } else if let Ok(aegis) = self.adapter.as_aegis() {
-            // The host's own firewall may lock the daemon out together with the clients.
+            // The listener's rules exempt the daemon by a special source address. If the host's own
+            // firewall blocks that address, the daemon would be locked out together with the clients.
             let obstacle = super::find_obstacle(aegis.address()).await;
             warnings.extend(obstacle.map(|it| format!("the plan will be refused, because {it}")));
         }

@@ -1,8 +1,11 @@
-//! Holds the database's start if its data is missing.
+//! Keeps the built-in supervisor from starting the database while its data is missing.
 //!
 //! If a data disk is not mounted at boot, the database would create an empty directory, report
 //! itself healthy and serve no data. The supervisor therefore records where the data was while the
-//! database ran. All functions block.
+//! database ran, and checks that place before a start. All functions block.
+//!
+//! In the settings, `database_dir` is the database's data directory, and `data_dir` is the supervisor's
+//! own.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +22,8 @@ struct DataLocation {
 }
 
 impl DataLocation {
-    /// Returns `None` if the directory does not exist.
+    /// Finds the file system that holds `directory`. Returns `None` if the directory does not exist, or
+    /// the mounts cannot be read.
     fn find(directory: &Path) -> Option<Self> {
         let resolved = directory.canonicalize().ok()?;
         let mounts = procfs::process::Process::myself().ok()?.mountinfo().ok()?;
@@ -40,7 +44,7 @@ fn recorded(settings: &SupervisorSettings) -> Option<DataLocation> {
     json_file::read(&record_path(settings)).ok()?
 }
 
-/// Records the location of a running database's data, if it is not recorded yet.
+/// Records the location of a running database's data, unless that location is already recorded.
 pub(crate) fn record(settings: &SupervisorSettings) {
     let current = settings
         .database_dir
@@ -54,8 +58,9 @@ pub(crate) fn record(settings: &SupervisorSettings) {
     }
 }
 
-/// Explains why the database must not start, if its data directory has disappeared or is no longer
-/// on its own file system.
+/// Explains why the database must not start, if its data directory has disappeared, or is empty and on
+/// another file system than before. Returns `None` if no location is recorded for the configured
+/// directory.
 pub(crate) fn missing_data(settings: &SupervisorSettings) -> Option<String> {
     let before = recorded(settings)?;
     let directory = settings
@@ -69,7 +74,8 @@ pub(crate) fn missing_data(settings: &SupervisorSettings) -> Option<String> {
     };
     let problem = match DataLocation::find(directory) {
         None => "does not exist",
-        // A directory with files in it was moved, and is not a bare mount point.
+        // An empty directory on another file system is probably a mount point without its disk. If it has
+        // files, an operator has moved the data, and the database may start.
         Some(now) if now != before && is_empty() => "is empty",
         Some(_) => return None,
     };

@@ -3,7 +3,7 @@
 //!
 //! The supervisor is a separate process that outlives the daemon. It starts the database, records
 //! how it exits, restarts it with a backoff and rotates its log. It only checks that the process
-//! is alive, not that it is healthy. `data_guard` and `leader_guard` hold a start that would lose data.
+//! is alive, not that it is healthy. `data_guard` and `leader_guard` delay a start that would lose data.
 //!
 //! The daemon (`BuiltinManager`) sends the requests in `protocol` over a Unix socket (`socket`),
 //! and `event_loop` handles them. `state` is persisted so that a new supervisor can adopt a
@@ -56,19 +56,22 @@ pub enum Error {
     AlreadyRunning,
 }
 
-/// Runs the supervisor until it receives SIGTERM or SIGINT, or its data directory is removed.
+/// Runs the supervisor until it receives SIGTERM or SIGINT, or its own directory (`settings.data_dir`) is
+/// removed. If the event loop finds a newly installed aegis-updates binary, this process executes that
+/// binary instead of returning.
 ///
 /// Stopping the supervisor must not stop the database, so the database keeps running and the next
-/// supervisor adopts it. The exception is `settings.foreground`, in which a signal stops both.
+/// supervisor adopts it. If `settings.foreground` is set, a signal stops both.
 ///
-/// `load_settings` reloads the configuration for each planned start.
+/// `load_settings` reloads the configuration for each planned start. `load_adapter` creates the database
+/// client with which `leader_guard` probes the peers.
 pub async fn run(
     settings: SupervisorSettings,
     load_settings: SettingsLoader,
     load_adapter: AdapterLoader,
 ) -> Result<(), Error> {
-    // This fails if a service manager or shell already made this process a group leader, which is
-    // good enough.
+    // Start a new session, so that signals to the parent's process group do not reach the supervisor. The
+    // call fails if this process already leads its own group, which serves the same purpose.
     let _ = rustix::process::setsid();
     let install_handler = |kind| {
         signal(kind).map_err(|error| {
@@ -114,7 +117,8 @@ pub async fn run(
     if let Some(program) = new_binary {
         tracing::info!("re-executing the supervisor with the newly installed aegis-updates binary");
         let error = reexec::exec(&program);
-        // The daemon will spawn a new supervisor.
+        // `exec` returns only on failure. This process then exits, and the daemon spawns a new
+        // supervisor.
         tracing::error!(%error, program = %program.display(), "failed to re-execute the supervisor");
     }
     tracing::info!(database_runs_on = !foreground, "supervisor exiting");
@@ -132,7 +136,8 @@ async fn wait_until_removed(lock: &File, directory: &Path) {
     }
 }
 
-/// Locks the directory itself, because creating a lock file would fail on a full disk.
+/// Takes the lock that allows only one supervisor for a directory. It locks the directory itself, because
+/// creating a lock file would fail on a full disk.
 fn lock(path: &Path) -> Result<File, Error> {
     let file = File::open(path)
         .map_err(io_context("open", path))

@@ -1,7 +1,9 @@
-//! What the database's files show about a run that has exited.
+//! Classifies the database's files after its process has exited, as evidence of whether data was lost.
 //!
-//! Aegis rewrites a file in place at each write, so a crash can leave it empty or cut off (*torn*).
-//! The next run starts without complaint and overwrites it. A file's time tells which run wrote it.
+//! A *run* is one database process, from its start to its exit. A *model* is a kind of data, such as
+//! `sql`, with its own files. Aegis rewrites a file in place at each write, so a crash can leave it empty
+//! or cut off (*torn*). The next run starts without complaint and overwrites the file. A file's
+//! modification time tells which run wrote it.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -20,27 +22,29 @@ pub struct ModelFile {
 pub enum FileState {
     /// It has no bytes, or is cut off.
     Torn,
-    /// It is valid, and too small to hold a record. A directory counts as such.
+    /// It is valid, but too small to hold a record. Every directory also has this state.
     Empty,
+    /// It is valid, and large enough to hold records.
     Filled,
 }
 
-/// The models, grouped by what has happened to their files. A model can be in several groups.
+/// The names of the models, grouped by what has happened to their files. A model can be in several
+/// groups.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitFiles {
-    /// The run left a file empty or cut off.
+    /// The exited run left a file without bytes, or cut off.
     pub torn: BTreeSet<String>,
-    /// The run left a valid file.
+    /// The exited run left a valid file.
     pub written: BTreeSet<String>,
-    /// The run left a valid file that is large enough to hold records.
+    /// The exited run left a valid file that is large enough to hold records.
     pub filled: BTreeSet<String>,
     /// The next run has replaced a file.
     pub rewritten: BTreeSet<String>,
 }
 
 impl ExitFiles {
-    /// Groups the `files`. `run_unix_ms` lasts from the run's last reading to the start of the next
-    /// run, and older files are ignored.
+    /// Groups the models of `files`. `run_unix_ms` lasts from the host's last count of the exited run's
+    /// records to the start of the next run. Files from before that count are ignored.
     pub fn of(files: impl IntoIterator<Item = ModelFile>, run_unix_ms: &Range<u64>) -> Self {
         let mut groups = Self::default();
         for file in files {

@@ -12,8 +12,8 @@ use crate::base::duration::Millis;
 /// How long a fence makes clients wait before it refuses them. It is the timeout of Aegis's own
 /// clients.
 pub const CLIENT_WAIT: Millis = Millis::seconds(30);
-/// The longest restart that needs no warning. It is the last time at which both `SYN_SCHEDULES`
-/// repeat a SYN, and after it clients may wait much longer than the restart takes.
+/// The longest restart about which the operator is not warned. It is the last time at which both
+/// `SYN_SCHEDULES` repeat a SYN. After it, clients may wait much longer than the restart takes.
 pub(crate) const SHORT_WAIT: Millis = Millis::seconds(7);
 /// The longest restart that no client times out on. After a longer one, the next SYN can come later
 /// than `CLIENT_WAIT`.
@@ -23,11 +23,10 @@ pub(crate) const LAST_RETRY: Millis = Millis::seconds(15);
 /// 6.5 and later, and without linear timeouts.
 const SYN_SCHEDULES: [&[u64]; 2] = [&[1, 2, 3, 4, 5, 7, 11, 19, 35], &[1, 3, 7, 15, 31]];
 
-/// Returns how long a client may have to wait for a fence that lasts for `closed`, in whole
-/// seconds.
+/// Returns how long a client may have to wait for a fence whose duration is `closed`, in whole seconds.
 ///
-/// The host cannot know the client's kernel, so the schedule with the later SYN counts. After
-/// `CLIENT_WAIT`, a SYN is refused, which also ends the wait.
+/// The host cannot know the client's kernel, so this uses the schedule whose next SYN comes later. After
+/// `CLIENT_WAIT`, the fence refuses a SYN, which also ends the wait.
 pub fn longest_wait(closed: Millis) -> Millis {
     let closed = closed.min(CLIENT_WAIT);
     let next_syn = |schedule: &[u64]| {
@@ -35,16 +34,18 @@ pub fn longest_wait(closed: Millis) -> Millis {
         repeats.find(|seconds| Millis::seconds(*seconds) >= closed)
     };
     let seconds = SYN_SCHEDULES.into_iter().filter_map(next_syn).max();
-    // The kernel's timers fire a little late, so the repeat at 19 s comes at about 19.5 s.
+    // Add a second, because the kernel's timers fire late: the repeat at 19 s comes at about 19.5 s.
     Millis::seconds(seconds.unwrap_or_default() + 1)
 }
 
-/// Identifies one unbroken period in which the host kept every client out. The host stores it with
-/// each count and copy. If two moments have the same fence, nothing wrote in between.
+/// Identifies one unbroken period in which the host kept every client out. The host stores it with each
+/// count of the records and each copy of the data. If two moments have the same fence, nothing wrote in
+/// between.
 ///
-/// The text is `HOLD` or `HOLD+N`. `HOLD` identifies the period. The systemd unit's own `ExecStop=`
-/// command may be let through the fence, and `N` is the number of packets that it has sent. If it
-/// sends any, it may have written, so the fence becomes a different one.
+/// The text is `HOLD` or `HOLD+N`, where `HOLD` is the period's ID. The `ExecStop=` command of the
+/// database's systemd unit may be let through the firewall, and `N` is the number of packets that it has
+/// sent. That command may write, so each of its packets changes the text, and the fences no longer
+/// compare equal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence(pub String);
 
@@ -63,8 +64,9 @@ pub fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then == now
 }
 
-/// Whether clients were kept out between two moments, even if `ExecStop=` has reached the database.
-/// A stop command is not expected to delete records, so a lower count is still a loss.
+/// Whether clients were kept out between two moments, even if `ExecStop=` has reached the database. A
+/// stop command is not expected to delete records, so a record count that fell between such moments is
+/// still a loss.
 pub fn is_same_hold(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then.map(Fence::hold) == now.map(Fence::hold)
 }

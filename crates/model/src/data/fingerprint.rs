@@ -1,10 +1,10 @@
 //! Fingerprints of records, which show whether two database binaries read the same IDs and values
 //! from the same files.
 //!
-//! Aegis parses floats inexactly, so each start may change their last digit. Rounding them before
-//! hashing would fail for the few that are near a rounding boundary. A fingerprint therefore has
-//! two parts: an exact hash of everything else, and a weighted sum of the floats, which is compared
-//! with a tolerance.
+//! Aegis parses floats inexactly, so each start of the database may change their last digit (*drift*).
+//! Rounding them before hashing would fail for the few that are near a rounding boundary. A fingerprint
+//! therefore has two parts: an exact hash of everything but the floats, and a weighted sum of the floats,
+//! which is compared with a tolerance.
 //!
 //! The sum adds the floats' bit patterns as integers. Neighboring floats have neighboring patterns,
 //! so a small drift moves the sum by a small, bounded amount.
@@ -16,19 +16,21 @@ use serde_json::Value;
 
 use crate::base::digest::Digest;
 
-/// The floats are summed modulo this prime. It is far from any power of two, so that a change to a
-/// float's exponent moves the sum far.
+/// The floats are summed modulo this prime. A change to a float's exponent adds a multiple of a large
+/// power of two to its bit pattern. The prime is far from any power of two, so such a change does not
+/// wrap around to a difference within the tolerance.
 const MODULUS: u64 = 0x9e37_79b9_7f4a_7c55;
 /// How far one float may drift, in steps from one representable value to the next.
 const DRIFT_MAX: u64 = 16;
 /// The multiplier of the pseudo-random sequence from which the floats get their weights.
 const WEIGHT_MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// The fingerprints of one kind of data, by table or collection. `None` marks one that cannot be
-/// compared.
+/// The fingerprints of one kind of data, by table or collection. `None` marks a table or collection that
+/// cannot be compared.
 pub type Content = BTreeMap<String, Option<Fingerprint>>;
 
-/// Identifies a set of records, regardless of their order and that of their fields.
+/// Identifies a set of records, regardless of the order of the records and of the keys in their JSON
+/// objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fingerprint {
     /// The sum of the records' 256-bit hashes, word by word. A sum does not depend on their order.
@@ -112,7 +114,8 @@ fn encode(value: &Value, bytes: &mut Vec<u8>, floats: &mut Vec<u64>) {
         }
         Value::Object(fields) => {
             bytes.push(b'{');
-            // Another crate in the build may make `serde_json` keep the order of fields.
+            // Sort the fields, because a `serde_json` feature that another crate enables may keep them in
+            // their input order.
             for (name, field) in BTreeMap::from_iter(fields) {
                 text(b'k', name, bytes);
                 encode(field, bytes, floats);

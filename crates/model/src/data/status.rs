@@ -1,5 +1,10 @@
 //! What a host tells the cluster about its node's data: the problems that an operator can still
 //! repair, and the losses that have happened without consent.
+//!
+//! A *model* is a kind of data, such as `sql` or `vault` (the secrets). An operator *consents* to a
+//! model's loss with `--accept-loss`. *Replicated writes* are the SQL writes that peers send to the node.
+//! While the database is down, the host keeps them in a *write store* and applies them later. A table is
+//! *level* if it has as many rows as on the peers, and a *gap* is a difference in that number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,7 +50,9 @@ pub struct DataStatus {
 }
 
 impl DataStatus {
-    /// Whether there is no open problem that a rollback could repair. What remains after a loss is none.
+    /// Whether the node has no data problem that a rollback could repair. The fields that this ignores
+    /// describe an earlier loss, the progress of a check or a refused login, and a rollback changes none
+    /// of those.
     pub fn is_clear(&self) -> bool {
         let clear = Self {
             table_gaps: self.table_gaps.clone(),
@@ -119,7 +126,8 @@ pub enum LossCause {
 }
 
 impl LostData {
-    /// Returns the loss behind these gaps, which counts each row as one write.
+    /// Returns the loss of replicated writes that `gaps` suggest. Each missing or extra row counts as one
+    /// write.
     pub fn of_gaps(gaps: &TableGaps, cause: LossCause) -> Self {
         let rows = gaps.0.values().map(|rows| rows.unsigned_abs()).sum();
         Self::new(REPLICATED_WRITES, Some(rows), cause)
@@ -147,7 +155,8 @@ impl LostData {
         }
     }
 
-    /// Returns the phrase for these losses, which says if all are only possible.
+    /// Returns the phrase that introduces these losses in a message. It says "possible" unless one is
+    /// certain.
     pub fn headline<'a>(losses: impl IntoIterator<Item = &'a Self>) -> &'static str {
         match losses.into_iter().any(Self::is_certain) {
             true => "a loss of data",

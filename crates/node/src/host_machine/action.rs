@@ -4,6 +4,10 @@
 //! An `Action` is an instruction to the driver, the daemon's loop around `advance`. An `Effect` is
 //! one operation on the host, which the executor performs. Only `advance` decides when an effect
 //! runs and what follows it.
+//!
+//! The *ledger* is the machine's durable state. Its *outbox* holds the reports that the cluster has yet
+//! to acknowledge. The *adapter* is the client for the database's API, and a *hook* is a command that the
+//! operator has configured.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -27,11 +31,11 @@ pub enum Action {
     SetReady(bool),
     /// Probe the database now instead of at the next interval.
     HealthProbe,
-    /// Propose a report to the log. It may be lost, because the machine resends it until
-    /// `AppliedState` shows its sequence number.
+    /// Propose a report to the Raft log. The proposal may be lost, because the machine resends it until
+    /// this host's replica of the cluster state shows the report's sequence number.
     Propose(Observation),
-    /// Request a permit. The leader appends it only if its safety checks pass. The request may be
-    /// lost, because a new attempt follows.
+    /// Request the leader's permit to drain or restart the database. The leader appends the permit to the
+    /// log only if its safety checks pass. The request may be lost, because a new attempt follows.
     RequestPermit(Permit),
     /// Run an effect. Only one is in flight on a host, and it ends with one `Input::EffectDone`
     /// that has the same ID.
@@ -45,7 +49,8 @@ pub enum Action {
 /// place, so it can safely be repeated after a crash.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
-    /// Downloads, verifies and probes the binary, and stores it under its digest.
+    /// Downloads the binary, verifies it, checks that it runs on this host, and stores it under its
+    /// digest.
     Stage {
         target: Binary,
         /// The version that the database last reported.
@@ -62,7 +67,8 @@ pub enum Effect {
         hooks: Vec<HookName>,
         timeout: Millis,
     },
-    /// Checks that the binary is among the saved binaries and matches its digest.
+    /// Checks that a rollback can use this binary: `BackUp` has saved it, and the file matches its
+    /// digest.
     CheckBackup {
         digest: Digest,
         /// Also check that this host can restore the database backup with this name.
@@ -78,7 +84,7 @@ pub enum Effect {
     /// Waits until no client connections remain. Fails with `TimedOut` after the timeout.
     WaitDrained {
         timeout: Millis,
-        /// Waits only for the requests that are running now, and for the connections of balancers.
+        /// Waits only for the requests that are running now, and for the connections of load balancers.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         only_running: bool,
     },
@@ -92,9 +98,10 @@ pub enum Effect {
         #[serde(default)]
         #[serde(rename = "delegates")]
         hands_over_work: bool,
-        /// Instead, export what only the process holds, because an operator is about to stop it, or a
-        /// database backup is about to replace its files.
-        /// Returns `EffectOutput::Data` if the database can hold such data.
+        /// Do not flush, but export the data that exists only in the process's memory, such as secrets.
+        /// This is set before an operator stops the database, as for a reboot, and before a database
+        /// backup replaces its files. The effect returns `EffectOutput::Data` if the database can hold
+        /// such data.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         for_reboot: bool,
     },
@@ -110,9 +117,9 @@ pub enum Effect {
     },
     /// Removes the file that `Prepare` wrote.
     RemovePrepared,
-    /// Atomically renames the prepared file over the install path. If the boot-time clock is past
-    /// `not_after_ms`, it changes nothing and fails with `LeaseExpired`, so a host that was frozen
-    /// cannot use an old permit.
+    /// Atomically renames the prepared file over the install path. `not_after_ms` is when the restart's
+    /// permit expires, on the boot-time clock. After that time the effect changes nothing and fails with
+    /// `LeaseExpired`, so a host that was frozen cannot use an old permit.
     Swap {
         digest: Digest,
         not_after_ms: Option<u64>,
@@ -136,7 +143,9 @@ pub enum Effect {
         copy: Option<DataCopy>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Restore>,
-        /// Remove the host's firewall rules first, if the binary has its own files back.
+        /// First remove the firewall rules that shut clients out, in case they keep the database from
+        /// starting. This is for a rollback's last attempt, and applies only if the binary starts on the
+        /// data files that it wrote itself.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         steps_aside: bool,
         timeout: Millis,
@@ -161,7 +170,7 @@ pub struct DataCopy {
     /// The binary whose data format the copy has.
     #[serde(rename = "of")]
     pub binary: Digest,
-    /// One copy is made per plan, however often the start is retried.
+    /// The plan that needs the copy. Only one copy is made per plan, however often the start is retried.
     pub plan: PlanId,
     pub timeout: Millis,
 }
@@ -179,9 +188,9 @@ pub struct Restore {
 pub enum LaunchConfig {
     /// The current configuration, applied for this plan.
     Configured { plan: PlanId },
-    /// The settings and data that this binary last ran with, because an older binary may not
-    /// support the newest arguments or data format. If `plan` started this binary, the settings
-    /// from before that plan apply.
+    /// The settings and data that this binary last ran with, because an older binary may not support the
+    /// newest arguments or data format. If `plan`, which is being rolled back, has itself started this
+    /// binary, the settings from before that plan apply.
     #[serde(rename = "before")]
     Previous { plan: Option<PlanId> },
 }
@@ -193,7 +202,7 @@ pub enum BinarySource {
     Staged,
     /// The file that `BackUp` saved.
     Backup,
-    /// `/proc/PID/exe`.
+    /// The executable of the running process, `/proc/PID/exe`.
     Running,
 }
 

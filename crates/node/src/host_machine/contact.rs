@@ -1,5 +1,8 @@
-//! Tracks this host's contact with the cluster: the evidence, passed as `Input::Contact`, that the
-//! Raft log still commits entries.
+//! Tracks this host's *contact* with the cluster: evidence that the Raft log still commits entries. The
+//! driver, the daemon's loop around the host state machine, passes that evidence as `Input::Contact`.
+//!
+//! A host without contact gets no instructions from the leader, and its database may be cut off from its
+//! peers too. All times are on the host's boot-time clock.
 
 use aegis_updates_model::base::limits::{HEALTH_AGE_MAX, ISOLATED_AFTER, RECONNECT_GRACE};
 
@@ -13,12 +16,14 @@ pub(super) enum Contact {
     Known {
         /// When the cluster was last known to commit.
         last_ms: u64,
-        /// When the contact last resumed after a gap.
+        /// When the contact last resumed after a gap of more than `HEALTH_AGE_MAX`.
         resumed_ms: Option<u64>,
     },
 }
 
 impl Contact {
+    /// Records that the cluster was committing at `at_ms`. A longer gap than `HEALTH_AGE_MAX`, the age at
+    /// which the leader stops trusting a health sample, counts as an interruption.
     pub(super) fn record(&mut self, at_ms: u64) {
         let Self::Known {
             last_ms,
@@ -51,14 +56,16 @@ impl StepContext<'_> {
         self.memory.contact.last_ms() > self.memory.started_ms
     }
 
-    /// Whether the host has seen no commit for `ISOLATED_AFTER`. See `isolation`.
+    /// Whether the host has seen no commit for `ISOLATED_AFTER`. The `isolation` module then lets it
+    /// recover its database without the leader.
     pub(super) fn is_isolated(&self) -> bool {
         let last_ms = self.memory.contact.last_ms();
         last_ms.is_some_and(|at_ms| self.elapsed(at_ms) >= ISOLATED_AFTER.0)
     }
 
-    /// Whether the host has no contact, or has only just regained it. After a partition, a database
-    /// can take longer than its daemon to reach its peers again.
+    /// Whether the contact is interrupted, or has resumed within the last `RECONNECT_GRACE`. That grace
+    /// period is needed because, after a partition, a database can take longer than its daemon to reach
+    /// its peers again.
     pub(super) fn was_cut_off(&self) -> bool {
         let Contact::Known {
             last_ms,

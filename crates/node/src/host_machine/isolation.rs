@@ -1,17 +1,19 @@
 //! Decides what a host may do without instructions from the leader.
 //!
-//! A host is isolated if it has seen no commit for `ISOLATED_AFTER`. It then does only the
-//! following, so that a quorum loss does not leave the node out of service:
+//! A host is *isolated* if it has seen no Raft commit for `ISOLATED_AFTER`. Its *work* is the leader's
+//! current order for it, such as an update. The work's *commit point* is the swap of the binary. An
+//! isolated host does only the following, so that a quorum loss does not leave the node out of service:
 //!
-//! - It reverts work that has not reached its commit point (the swap of the binary).
+//! - It reverts work that has not reached its commit point.
 //! - It starts a database that is down.
-//! - It restores the rollback target, once, if that start does not help or the update failed.
+//! - It *restores* (reinstalls and starts) an earlier binary, once, if that start does not help or the
+//!   update has failed.
 //!
-//! With a quorum, it also restores the last good binary, once, if an externally installed one never
-//! becomes healthy.
+//! A host that is not isolated also restores the *last good* binary, normally the last one that was seen
+//! healthy, if a binary that was installed outside a plan never becomes healthy. It tries that only once.
 //!
 //! The leader's limit on unavailable nodes does not cover these actions, so `may_stop` keeps several
-//! hosts from going down together. `restore` performs the restore.
+//! hosts from going down together. The `restore` module carries out a restore.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::limits::ISOLATED_AFTER;
@@ -24,8 +26,8 @@ use super::input::HealthProbe;
 use super::ledger::{EffectOwner, IsolatedRecovery, Phase, Work};
 use super::{data_checks, data_loss, exit_rollback, fallback, probes, restore, revert, swap};
 
-/// Makes one recovery transition. Returns `None` if none is needed and the normal work should
-/// continue.
+/// Makes one recovery transition. Returns `None` if none is needed and the normal work should continue. A
+/// restore that has begun comes first, and so does its reversal if the database has recovered meanwhile.
 pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
     match context.ledger.recovery {
         Some(IsolatedRecovery::Restoring { part, digest }) => {
@@ -41,10 +43,13 @@ pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
             | IsolatedRecovery::Restored,
         ) => {}
     }
+    // These two apply with or without a quorum. `fallback` reinstalls the newer binary if a rollback's
+    // target does not start. `exit_rollback` runs a rollback that had to wait for the process to exit.
     if let Some(flow) = fallback::drive(context).or_else(|| exit_rollback::drive(context)) {
         return Some(flow);
     }
     let applied = context.memory.applied.as_ref();
+    // On an observe-only node, the operator has not allowed the daemon to change the database.
     let observe_only = applied.is_some_and(|applied| applied.observe_only);
     if context.is_isolated() {
         drive_isolated(context)
@@ -88,8 +93,10 @@ pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
     if !probe.responds() {
         return true;
     }
-    // The partition that isolates the host also makes a database that replicates unhealthy.
+    // `replication` is set for a database that has its own replication group. The partition that isolates
+    // the host also makes such a database unhealthy, so its bad health proves nothing.
     let may_be_partitioned = probe.replication.is_some();
+    // A serving database that only refuses the daemon's probes is not known to be unhealthy.
     let is_known_unhealthy = !probe.database.healthy && !probes::serves_unobserved(context, probe);
     context.ledger.has_failed_after_commit_point() && is_known_unhealthy && !may_be_partitioned
 }
@@ -102,8 +109,8 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
     match context.ledger.recovery {
         // Starting either binary would be unsafe.
         _ if is_in_unresolved_hard_fork(context) || awaits_restore(context, probe) => None,
-        // A member that replicates may not respond until it reaches its peers, and they may no longer
-        // accept the previous version.
+        // A database with its own replication group may not respond until it reaches its peers, and they
+        // may no longer accept the previous version. It is therefore only started, and never restored.
         _ if probe.replication.is_some() => {
             let can_start = probe.is_down() && context.ledger.recovery.is_none();
             if can_start {
@@ -126,7 +133,9 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
             let target = rollback_target(context);
             timed_out.then(|| restore::begin_restore(context, probe, target))
         }
-        // The database recovered earlier. Start over only if the new outage is not brief.
+        // The database recovered during an earlier restore. Begin a new recovery only if it is down, or
+        // has been unhealthy for as long as a start may take. Otherwise the binary could be swapped back
+        // and forth.
         Some(IsolatedRecovery::Healed) if probe.is_down() || is_persistently_unhealthy(context) => {
             context.ledger.recovery = None;
             Some(Flow::Continue)
@@ -193,6 +202,8 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     let was_attempted = context.ledger.recovery == Some(IsolatedRecovery::Restored);
     let is_outage_planned =
         context.ledger.has_unfinished_work() || probe.manager.stopped_by_operator;
+    // A database that responds is never stopped here, and one that does not gets the time of a full
+    // start.
     let may_recover = probe.responds() || !is_persistently_unhealthy(context);
     let is_retry_due = context.now.ms >= context.memory.recovery.retry_at_ms;
     if was_attempted || is_outage_planned || may_recover || !is_retry_due {
@@ -207,11 +218,12 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     Some(restore::begin_restore(context, &probe, last_good))
 }
 
-/// Whether the node is past the commit point of a hard fork whose outcome this host does not know.
+/// Whether the node is past the commit point of a hard fork whose outcome this host does not know. A
+/// *hard fork* is a plan that stops every node before it starts any, because the two versions are
+/// incompatible.
 ///
-/// The host must then neither start the database nor return it to rotation, because other nodes
-/// may run the incompatible version. During a rollback, this applies only while the new release
-/// is still running here.
+/// The host must then neither start the database nor return it to rotation, because other nodes may run
+/// the other version. During a rollback, this applies only while the new release is still running here.
 pub(super) fn is_in_unresolved_hard_fork(context: &StepContext) -> bool {
     let probe = context.memory.probe.as_ref();
     let running_digest = probe.and_then(|probe| probe.database.digest);
@@ -223,8 +235,8 @@ pub(super) fn is_in_unresolved_hard_fork(context: &StepContext) -> bool {
     })
 }
 
-/// Whether a restore from a database backup is incomplete. The data may then be a mix of two
-/// releases, and starting either binary could corrupt it.
+/// Whether the installed binary still waits for its data to be restored from a database backup. The data
+/// may then be a mix of two releases, and starting either binary could corrupt it.
 pub(super) fn awaits_restore(context: &StepContext, probe: &HealthProbe) -> bool {
     context.ledger.binaries.awaiting_restore.is_some()
         && context.ledger.binaries.awaiting_restore == probe.database.installed
@@ -233,6 +245,7 @@ pub(super) fn awaits_restore(context: &StepContext, probe: &HealthProbe) -> bool
 /// Returns the binary that recovery may restore, or `None` if there is none or only an operator
 /// may decide.
 fn rollback_target(context: &StepContext) -> Option<Digest> {
+    // A rollback's target has failed to start, so return to the binary that worked before the rollback.
     if let Some(working_binary) = fallback::binary(context) {
         return Some(working_binary);
     }
@@ -246,12 +259,12 @@ fn rollback_target(context: &StepContext) -> Option<Digest> {
         return last_good;
     };
     match &work.intent.goal {
-        // The other binary would migrate the restored data again.
+        // This rollback restores a database backup, whose data the newer binary would migrate again.
         _ if work.intent.backup_to_restore.is_some() => None,
         // The other nodes may already run an incompatible version.
         _ if is_in_unresolved_hard_fork(context) => None,
-        // The previous binary could corrupt the data. `last_good` becomes the new release as
-        // soon as that is installed.
+        // After an irreversible update, the previous binary could corrupt the data. `last_good` is safe,
+        // because such an update sets it to the new release as soon as that is installed.
         Goal::Update {
             irreversible: true, ..
         } => last_good,

@@ -1,12 +1,12 @@
-//! The record of the database's latest runs on this host, in a plan or not (R31 in
-//! `docs/internals/invariants.md`). A *run* is one database process, from its start to its exit.
+//! Records the database's latest runs on this host, during a plan or outside one. A *run* is one database
+//! process, from its start to its exit.
 //!
-//! The record is part of the ledger, the host's durable state. `exits` and `effect_results` write it,
-//! and two counts are derived from it:
+//! The record is part of the ledger, the host's durable state. The `exits` and `effect_results` modules
+//! write it, and two counts are derived from it:
 //!
 //! | Count | Includes | Starts over |
 //! |---|---|---|
-//! | `crash_count` | Every exit that may have been a crash, because a plan must assume unsaved data | When the host starts the database |
+//! | `crash_count` | Every exit that may have been a crash, because the process may not have saved its data | When the host starts the database |
 //! | `recent_crashes` | Only proven crashes, because they raise an alarm | When a plan starts the database |
 
 use aegis_updates_model::base::digest::Digest;
@@ -27,7 +27,8 @@ pub struct Runs {
     /// Oldest first. Only the last one can be without an end.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     runs: Vec<Run>,
-    /// The tally of the runs that precede `runs`.
+    /// The possible crashes among the runs that have been dropped from `runs`, so that `crash_count`
+    /// keeps them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "crashes")]
     earlier: Option<Tally>,
@@ -41,7 +42,8 @@ struct Run {
     started_ms: u64,
     started_by: Starter,
     end: Option<End>,
-    /// A probe found the process gone and no request that explains it. A later probe may find one.
+    /// The exit counts towards `crash_count`, because no stop request explained it when a probe noticed
+    /// it. This stays set even if a later probe finds the cause.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_have_crashed: bool,
     /// The host has rebooted since, so the run's times are not comparable with the clock.
@@ -49,12 +51,12 @@ struct Run {
     is_from_earlier_boot: bool,
 }
 
-/// Who started a run.
+/// Who started a run. If several apply, `record_start` keeps the one that is declared last.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Starter {
     /// The process manager or an operator.
     Other,
-    /// This host, to bring the database back without a plan's restart.
+    /// This host, to bring a database back that was down, without an order from a plan.
     Recovery,
     /// This host, in an update, a restart or a rollback.
     Plan,
@@ -90,7 +92,7 @@ struct Tally {
     latest: Process,
 }
 
-/// What the checks of the data need to know about the last run that ended.
+/// What the data checks need to know about the last run that ended.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct LastExit {
     cause: Option<Cause>,
@@ -99,8 +101,9 @@ pub struct LastExit {
 }
 
 impl LastExit {
-    /// Whether nothing shows that the run was asked to stop. Only `was_daemon_stopped` tells an orderly
-    /// reboot from a power cut.
+    /// Whether nothing shows that the run was asked to stop. A reboot may have been a power cut, so it
+    /// counts as a possible crash unless the daemon was stopped in order before it
+    /// (`was_daemon_stopped`).
     pub const fn may_be_crash(self, was_daemon_stopped: bool) -> bool {
         match self.cause {
             Some(Cause::Operator | Cause::Host) => false,
@@ -111,7 +114,8 @@ impl LastExit {
 }
 
 impl Tally {
-    /// Returns the tally after `run`, given the tally before it.
+    /// Returns the tally after `run`, given the tally before it. The tally starts over if this host
+    /// started the run, or if another binary has crashed.
     fn add(before: Option<Self>, run: &Run) -> Option<Self> {
         let before = before.filter(|_| run.started_by == Starter::Other);
         if !run.may_have_crashed {
@@ -137,7 +141,8 @@ impl Runs {
         latest.is_some_and(|run| run.process.is_same_process(&process))
     }
 
-    /// Records that `process` is running. Begins a run unless the process already has one.
+    /// Records that `process` is running. Unless it already has a run, this ends the previous run with an
+    /// unknown cause and begins a new one. If the record is full, the oldest run moves into `earlier`.
     pub(super) fn record_running(&mut self, process: Process, binary: Option<Digest>, at_ms: u64) {
         if let Some(run) = self.runs.last_mut()
             && run.end.is_none()
@@ -163,8 +168,8 @@ impl Runs {
         });
     }
 
-    /// Records a start by this host. The process may be known already, because the process manager
-    /// can be faster.
+    /// Records a start by this host. The process may already have a run, because the process manager can
+    /// restart the database before the host does.
     pub(super) fn record_start(
         &mut self,
         process: Process,
@@ -184,7 +189,8 @@ impl Runs {
             return;
         };
         let end = run.end.get_or_insert(End { at_ms, cause });
-        // The host's stop and a reboot do not explain an exit that preceded them.
+        // Only a crash or an operator's action can explain an earlier exit. A stop by this host or a
+        // reboot came after that exit, and so did not cause it.
         if end.cause == Cause::Unknown && matches!(cause, Cause::Crash | Cause::Operator) {
             end.cause = cause;
         }
@@ -201,6 +207,7 @@ impl Runs {
         is_new
     }
 
+    /// Ends the latest run, and marks the times of all runs as belonging to an earlier boot.
     pub(super) fn record_reboot(&mut self, now_ms: u64) {
         self.record_end(Cause::Reboot, now_ms);
         for run in &mut self.runs {
@@ -212,7 +219,8 @@ impl Runs {
         self.runs.iter().fold(self.earlier, Tally::add)
     }
 
-    /// Returns the run that a plan last started and all later ones.
+    /// Returns the run that a plan last started and all later ones, or every run if a plan started none
+    /// of them.
     fn since_last_plan(&self) -> impl Iterator<Item = &Run> {
         let is_planned = |run: &Run| run.started_by == Starter::Plan;
         let first = self.runs.iter().rposition(is_planned).unwrap_or(0);

@@ -1,15 +1,17 @@
 //! Checks whether clients' SQL statements fail more often after an update than before it.
 //!
-//! The driver reads the database's statement counters whenever `Host::wants_statements` is true, and
-//! the differences between readings form a history. During an update:
+//! The driver (the daemon's loop) takes a *reading* of the database's counters of total and failed
+//! statements whenever `Host::wants_statements` is true. The differences between readings form a
+//! *history*. During an update:
 //!
 //! 1. The history up to the swap of the binary becomes the *baseline*, which the ledger stores.
 //! 2. The history starts over in the *soak*, the time for which the updated node must stay healthy. That
-//!    excludes the replay of the writes that peers sent during the restart.
-//! 3. At the end of the soak, the host compares the two and reports the *judgement*. The cluster pauses
-//!    the plan if the failures rose.
+//!    leaves out the *replay*, in which the host applies the writes that peers sent during the restart.
+//! 3. At the end of the soak, the host compares the history with the baseline, and reports the result as
+//!    a *judgement*. The cluster pauses the plan if the share of failures rose.
 //!
-//! A *canary*, one of the first nodes of a plan, is watched until the plan moves on to the other nodes.
+//! A *canary*, one of the first nodes of a plan, is judged again until the plan moves on to the other
+//! nodes. A `Generation` identifies one update of this node.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -35,7 +37,8 @@ const RETRY_INTERVAL: Millis = Millis(1_000);
 /// How long a judgement waits for a current reading.
 const READ_WAIT: Millis = Millis(5_000);
 
-/// A point of an update that needs a reading without delay, in the order in which they are reached.
+/// A point of an update that needs an immediate reading. The variants are in the order in which they are
+/// reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Milestone {
     /// The leader has assigned the update, so the baseline is needed.
@@ -45,13 +48,14 @@ enum Milestone {
     CanaryEnd,
 }
 
-/// The volatile state of the check.
+/// The state of the check that is kept only in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Tracker {
     /// The database has statement counters.
     is_supported: bool,
-    /// When the last attempt to read began, and the last successful one.
+    /// When the last attempt to read began.
     attempted_ms: Option<u64>,
+    /// When the last successful attempt began.
     read_ms: Option<u64>,
     /// The last reading, and the process that it describes.
     counters: Counters,
@@ -65,13 +69,15 @@ pub(super) struct Tracker {
 }
 
 impl Tracker {
-    /// Adds the statements since the last reading to the history, without the daemon's own.
+    /// Adds the statements since the last reading to the history, except those that the daemon has sent
+    /// itself (`Counters::own`). The first reading of a soak only clears the history.
     ///
     /// `soaked` is the generation of an update that has reached its soak and awaits a judgement.
     fn record(&mut self, counters: Counters, process: Option<Process>, soaked: Option<Generation>) {
         let own = counters.own.minus(self.counters.own);
         let is_first_in_soak = soaked.is_some() && self.restarted_for != soaked;
-        // A new process counts from zero.
+        // A new database process counts from zero, so its counters cannot be compared with the last
+        // reading.
         let continues_last_reading =
             self.process == process && counters.all.total >= self.counters.all.total;
         if is_first_in_soak {
@@ -81,7 +87,8 @@ impl Tracker {
             self.history
                 .record(counters.all.minus(self.counters.all).minus(own));
         } else if soaked.is_none() {
-            // The errors of a release that was rolled back must not excuse the next one.
+            // The database has restarted outside a soak, as in a rollback. Drop the history, or the
+            // errors of the rolled-back release would raise the baseline and hide those of the next one.
             self.history = History::default();
             self.history.record(counters.all.minus(own));
         }
@@ -102,7 +109,7 @@ impl Tracker {
         self.read_ms >= Some(self.milestone_ms)
     }
 
-    /// Whether a judgement should still wait for that reading.
+    /// Whether a judgement should still wait for a reading from after the latest milestone.
     fn awaits_reading(&self, now_ms: u64) -> bool {
         self.is_supported
             && !self.is_current()
@@ -112,7 +119,8 @@ impl Tracker {
     /// Compares the statements since the start of the soak with `baseline`.
     fn judge(&self, generation: Generation, baseline: Baseline) -> Judgement {
         let is_counting = self.restarted_for == Some(generation);
-        // A canary's earlier statements must not hide that it fails now.
+        // Judge a canary's most recent statements alone first, so that a long healthy period does not
+        // hide new failures.
         if is_counting && self.milestone == Some((generation, Milestone::CanaryEnd)) {
             let recent = judge(baseline, Some(self.history.recent()));
             if recent.verdict == Verdict::Rose {
@@ -120,7 +128,8 @@ impl Tracker {
             }
         }
         let judgement = judge(baseline, is_counting.then(|| self.history.sum()));
-        // Earlier readings can show a rise, but cannot rule one out.
+        // Without a current reading, the older ones can show a rise, but cannot rule one out. Any other
+        // verdict is therefore replaced with the one for missing counters.
         if self.is_current() || judgement.verdict == Verdict::Rose {
             judgement
         } else {
@@ -192,7 +201,8 @@ pub(super) fn handle_reading(
     }
 }
 
-/// Stores the baseline, starts the soak's count and watches a canary. Runs after every input.
+/// Advances the check after every input to the state machine. Before the swap, it keeps the stored
+/// baseline up to date. In the soak, it asks for the first reading. After the update, it judges a canary.
 pub(super) fn track(context: &mut StepContext) {
     let now_ms = context.now.ms;
     let Some(work) = &mut context.ledger.work else {
@@ -250,7 +260,8 @@ pub(super) fn conclude_soak(context: &mut StepContext, work: &Work) -> bool {
     };
     let (generation, now_ms) = (work.intent.generation, context.now.ms);
     let watch = watch(context.memory);
-    // A restarted daemon that has not seen the plan yet must still report.
+    // A restarted daemon that has not loaded the cluster state yet cannot tell whether the plan wants a
+    // judgement, so it reports one.
     let is_wanted = watch != Watch::Off || context.memory.applied.is_none();
     let tracker = &mut context.memory.statements;
     tracker.reach(generation, Milestone::SoakEnd, now_ms);
@@ -261,7 +272,7 @@ pub(super) fn conclude_soak(context: &mut StepContext, work: &Work) -> bool {
     if is_wanted {
         reports::report(context, Report::Statements(judgement));
     }
-    // Only a canary that has passed so far is judged again.
+    // Clearing the baseline ends the check. Only a canary whose failures have not risen is judged again.
     if watch != Watch::Canary || judgement.verdict == Verdict::Rose {
         context.update_work(|work| work.statement_baseline = None);
     }

@@ -2,9 +2,10 @@
 //! what each of those nodes runs.
 //!
 //! Each daemon publishes a report (`Sharer`) in a file, and reads those of the others. The report
-//! includes the daemon's `History`, which is also stored durably. It records the binary that the
-//! node has *settled* on, and the contents that the shared file has held. The shared file should hold
-//! the highest settled binary.
+//! includes the daemon's `History`, which is also stored durably. The history records the contents that
+//! the shared file has held, and the node's *settled* binary: the one that its data needs, normally the
+//! one that it last ran. The shared file should hold the *highest* binary, which is the settled binary
+//! with the newest version. This module only gathers the facts, and its caller replaces the file.
 
 use std::path::{Path, PathBuf};
 
@@ -25,7 +26,7 @@ const HISTORY_FILE: &str = "shared-binary.json";
 
 /// The shared file and its nodes at one moment.
 pub(super) struct Survey {
-    /// The file's content.
+    /// The digest of the shared file's content.
     pub file: Digest,
     /// The nodes that use the file and belong to a cluster, including this one.
     members: Vec<Neighbor>,
@@ -49,7 +50,7 @@ impl Survey {
             .any(|it| it.is_in_plan || it.updating_to.is_some())
     }
 
-    /// Returns the binary that belongs in the file, and the first node that runs it.
+    /// Returns the highest binary, and the first member that has settled on it.
     pub(super) fn highest(&self) -> Option<(&Binary, &Neighbor)> {
         let binary = highest(self.file, &self.sharers)?;
         let runs_it = |it: &Sharer| it.history.settled.as_ref() == Some(binary);
@@ -58,9 +59,9 @@ impl Survey {
         Some((binary, self.members.get(index)?))
     }
 
-    /// Whether it is this node's job to replace the file, or to report why it must not. That falls
-    /// to the first node that runs the highest binary, and to any that is being updated and has
-    /// settled on it.
+    /// Whether this `node`, whose report is `own`, must replace the shared file or report why it cannot.
+    /// That duty falls to the first member that has settled on the highest binary. It also falls to any
+    /// node that has settled on that binary and whose update is still in progress.
     pub(super) fn is_responsible(&self, node: &NodeName, own: &Sharer) -> bool {
         let Some((binary, first)) = self.highest() else {
             return false;
@@ -69,9 +70,11 @@ impl Survey {
             || (own.updating_to.is_some() && own.history.settled.as_ref() == Some(binary))
     }
 
-    /// Finds a trustworthy copy of a binary among this node's downloads and backups. A backup may
-    /// have been made from a private copy that the database's user had changed, so it counts only if
-    /// the shared file has held that binary.
+    /// Finds a trustworthy copy of a binary among this node's downloads and saved previous binaries.
+    ///
+    /// A previous binary may have been saved from a file that the database's user could change, and other
+    /// nodes must not run such a file. It is therefore trusted only if the shared file has held that
+    /// binary.
     pub(super) fn find_copy(&self, digest: Digest, paths: &HostPaths) -> Option<PathBuf> {
         let was_held = self.reports().any(|it| it.history.held.contains(&digest));
         let directories = [&paths.artifacts]
@@ -84,8 +87,11 @@ impl Survey {
 }
 
 impl Executor {
-    /// Updates and publishes this node's report, and reads the others. Returns `None` if the shared
-    /// file cannot be read.
+    /// Updates and publishes this node's report, reads the other nodes' reports, and stores the history
+    /// if it has changed. Returns `None` if the shared file cannot be read.
+    ///
+    /// `follower` has the shared file's path and finds the nodes that use it. `state` keeps this node's
+    /// report between calls, and `latest` has the host's latest probe and ledger.
     pub(super) async fn survey(
         &self,
         follower: &Follower,
@@ -146,8 +152,8 @@ impl Executor {
         own.updating_to = latest.updating_to();
         own.is_in_plan = self.link.active_plan().is_some_and(|plan| !plan.is_drain);
         own.access = self.process.shared_access().unwrap_or(own.access);
-        // The file may hold the binary that this node is about to leave. Record that first, or the
-        // content would later look like a binary that an operator had put there.
+        // The shared file may still hold this node's previous settled binary. Record that content before
+        // `settle` replaces the binary, or it would later look like one that an operator had put there.
         own.history
             .follow(file, false, &[(node.clone(), Some(previous.clone()))]);
         if let Some(digest) = latest.settled(since_boot_ms()) {
@@ -160,8 +166,9 @@ impl Executor {
     }
 }
 
-/// Whether a database that no cluster manages runs the shared file's content, or may start from it
-/// next. The file must then never go back to an older version. Blocking.
+/// Whether a database that no cluster manages runs the shared file's content, or may start from it next.
+/// The file must then not be downgraded, because an older binary may not read that database's data.
+/// Blocking.
 fn is_used_by_non_member(
     path: &Path,
     file: Digest,
@@ -170,7 +177,7 @@ fn is_used_by_non_member(
 ) -> bool {
     let servers = servers(path, neighbors);
     let digest_of = |pid| digests.hash_file(&proc::open_executable(pid).ok()?).ok();
-    // A node that has left its cluster counts even while it is stopped.
+    // A node that has left its cluster with this binary installed counts even while it is stopped.
     let has_left_on_file =
         |it: &Neighbor| !it.is_member && digests.hash_path(&it.install_path).ok() == Some(file);
     neighbors.iter().any(has_left_on_file)
@@ -179,7 +186,8 @@ fn is_used_by_non_member(
             .any(|it| it.node.is_none() && digest_of(it.pid) == Some(file))
 }
 
-/// Reads the history, or starts one for a shared file with this digest and version.
+/// Reads the stored history. If there is none, starts one that records the shared file's current content,
+/// whose digest is `file`, provided that its `version` is known.
 async fn load_history(
     path: PathBuf,
     file: Digest,

@@ -1,5 +1,10 @@
-//! Shares the binaries of the last health probe with the `RunMonitor`, and the progress of their check
-//! with the health samples.
+//! Passes facts about the database's binaries between the health probes and the `RunMonitor`, the task
+//! that watches the database between planned restarts.
+//!
+//! An operator can replace the binary by hand, outside a plan. Each probe records which binaries are
+//! running and installed. The monitor checks whether they can read the existing data, and then marks them
+//! as *examined*. Health samples carry that mark to the leader, which advises the operator to accept a
+//! replaced binary only after the check.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -13,12 +18,13 @@ use aegis_updates_node::data::follow_up::Binaries;
 pub struct ProbedBinaries {
     /// The binaries of the last probe, if it found a healthy database.
     last: Mutex<Option<Binaries>>,
-    /// The last binaries whose check for unreadable data has ended, or that need none. The advice about
-    /// a binary that was replaced by hand waits for that check.
+    /// The digests of the latest binaries whose check has ended, or that need no check.
     examined: Mutex<BTreeSet<Digest>>,
 }
 
 impl ProbedBinaries {
+    /// Stores the binaries that a probe has found, or clears them if the database is not healthy. If no
+    /// binary is installed, the running one counts as installed.
     pub(crate) fn record(&self, database: &Database) {
         let running = database.digest.filter(|_| database.healthy);
         *self.last.locked() = running.map(|running| Binaries {
@@ -31,11 +37,13 @@ impl ProbedBinaries {
         *self.last.locked()
     }
 
-    /// Returns `DataStatus::examined_binaries`.
+    /// Returns the examined binaries for a health sample. Returns `None` while the database is not
+    /// healthy, because no check runs then, and the leader must not wait for one.
     pub(in crate::protection) fn examined(&self) -> Option<BTreeSet<Digest>> {
         self.get().map(|_| self.examined.locked().clone())
     }
 
+    /// Marks these two binaries as examined, in place of the earlier ones.
     pub(super) fn record_examined(&self, Binaries { running, installed }: Binaries) {
         *self.examined.locked() = [running, installed].into();
     }

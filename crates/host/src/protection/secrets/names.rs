@@ -1,8 +1,10 @@
-//! Remembers the names of the secrets, so that `doctor` can list those that a restart has lost. Only
-//! the daemon's user can read them, and they never reach the cluster.
+//! Remembers the names of the secrets in Aegis's vault, so that the `doctor` command can list those that
+//! a restart has lost.
 //!
-//! Aegis forgets its secrets when it exits, and after a crash there may be no export to restore
-//! them. The names tell an operator which ones to enter again. No value is stored here.
+//! Aegis forgets its secrets when it exits. The daemon exports them before a planned stop, but after a
+//! crash there may be no export to restore them from. The names then tell an operator which secrets to
+//! enter again. No value is stored here. Only the daemon's user can read the names, and they never reach
+//! the cluster.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -22,9 +24,9 @@ const FILE: &str = "secret-names.json";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Names {
-    /// What the vault last listed.
+    /// The names that the vault last listed.
     held: BTreeSet<String>,
-    /// What it held before a reported loss, and has not held since.
+    /// The names that the vault held before a reported loss, and has not listed since.
     lost: BTreeSet<String>,
 }
 
@@ -55,15 +57,16 @@ async fn update(helper: &Helper, change: impl FnOnce(&mut Names)) -> Result<(), 
     Ok(run_blocking(move || json_file::write(&path, &after)).await?)
 }
 
-/// Caches whether any lost names are recorded, for `status`. It parses their file only after a
-/// change.
+/// Caches whether any lost names are recorded, for the `status` command.
 #[derive(Default)]
 pub(super) struct LostNames {
+    /// The file's modification time at the last `refresh`.
     modified: Mutex<Option<SystemTime>>,
     exist: AtomicBool,
 }
 
 impl LostNames {
+    /// Reads the file again if it has changed since the last call.
     pub(super) async fn refresh(&self, helper: &Helper) {
         let modified = path(helper).metadata().and_then(|it| it.modified()).ok();
         if *self.modified.locked() == modified {
@@ -79,7 +82,8 @@ impl LostNames {
     }
 }
 
-/// Names the lost secrets that have not been entered again.
+/// Returns a message that names the lost secrets which have not been entered again, or `None` if there
+/// are none or the file cannot be read.
 pub async fn describe_lost(helper: &Helper) -> Option<String> {
     let path = path(helper);
     let Names { lost, .. } = carried::read(&path).await.ok()??;
@@ -100,8 +104,8 @@ pub(super) async fn record_held(site: &Site) -> Result<(), DataError> {
     update(&site.helper, |it| it.record_listing(held)).await
 }
 
-/// Marks all names as lost, and then clears the mark of each name that the vault still lists. The
-/// names only improve a report, so a failure is no error.
+/// Marks all names as lost after a loss of secrets, and then clears the mark of each name that the vault
+/// still lists. The names only improve a report, so this returns no error.
 pub(in crate::protection) async fn record_lost(site: &Site) {
     if let Err(why) = update(&site.helper, Names::record_loss).await {
         tracing::warn!(%why, "cannot record the names of the lost secrets");

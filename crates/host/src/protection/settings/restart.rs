@@ -1,13 +1,14 @@
 //! Applies an edit of the database's settings at a restart, or undoes it in a rollback.
 //!
-//! An *edit* is an operator's change to the database's arguments or variables, which `staging` has
-//! recorded as `Staged`. systemd and the built-in supervisor read their settings themselves. PM2
-//! does not reread its *ecosystem file*, so the daemon passes the edit to it, and saves it in PM2's
-//! list for the next boot.
+//! An *edit* is an operator's change to the database's arguments or environment variables. Before the
+//! restart, the `staging` module has recorded it as `Staged`. systemd and the built-in supervisor read
+//! their settings themselves. PM2 does not reread its configuration, the *ecosystem file*, so the daemon
+//! passes the edit to PM2 and saves it in PM2's process list for the next boot.
 //!
-//! `EditPhase`, in the `node` crate, decides whether a rollback undoes the edit. It does so only if
-//! clients have been shut out ever since the edit was applied (the *fence*), because reverting a
-//! setting such as the data directory would hide what they wrote.
+//! `EditPhase`, in the `node` crate, tracks whether the edit is staged, applied, being undone
+//! (`Restoring`) or permanent (`Kept`). A rollback undoes the edit only if the *fence*, the firewall
+//! rules that shut clients out, has stayed up since the edit was applied. Otherwise, reverting a setting
+//! such as the data directory would hide what clients have written.
 
 use aegis_updates_host_managers::ServiceChange;
 use aegis_updates_model::base::digest::Digest;
@@ -24,8 +25,9 @@ use crate::helper::Job;
 impl StartSettings {
     /// Chooses the settings with which `binary` starts. Runs before each stop and each start.
     ///
-    /// `work` is the plan's current order for this host, if any. A failure to save the settings fails
-    /// an update, but not a rollback.
+    /// `work` is the plan's current order for this host, if any, and `moment` tells whether a stop or a
+    /// start follows. A failure to save the settings fails an update whose result is still open, but not
+    /// a rollback.
     pub(crate) async fn select(
         &self,
         work: Option<&Work>,
@@ -48,8 +50,12 @@ impl StartSettings {
         Ok(())
     }
 
-    /// Advances the staged edit's phase and, under PM2, hands over the edit or its reverse. Does
-    /// nothing unless `moment` is the one at which the settings are chosen for this direction.
+    /// Advances the staged edit's phase and, under PM2, passes the edit or its reverse to the process
+    /// manager.
+    ///
+    /// The direction is `Forward` if the edit's plan starts its own target binary, and `Back` for any
+    /// other start. Settings are chosen as late as possible, so this does nothing until
+    /// `Direction::is_due` accepts the `moment`.
     async fn try_select(
         &self,
         work: Option<&Work>,
@@ -78,7 +84,8 @@ impl StartSettings {
             // Only PM2 has to be told about the settings.
             return state.persist().await;
         };
-        // The baseline is the version of the ecosystem file against which the next edit is found.
+        // The daemon finds the operator's next edit by comparing the ecosystem file with `baseline`, so
+        // the baseline must match the settings that the database starts with.
         let (edit, baseline) = if direction == Direction::Forward {
             (staged.next.edit.clone(), current)
         } else if staged.phase == EditPhase::Restoring {
@@ -87,7 +94,8 @@ impl StartSettings {
             // The edit was never applied, or this rollback has to keep it.
             return state.persist().await;
         };
-        // This comes before the writes, so that a rollback gets its settings even on a full disk.
+        // Set the edit in memory before anything is written, so that a rollback gets its settings even on
+        // a full disk.
         self.site.process.set_edit(edit.clone());
         state.persist().await?;
         if !edit.is_empty() {
@@ -123,9 +131,9 @@ impl StartSettings {
         }
     }
 
-    /// Describes the edit with which `work` starts the database, as a possible cause of a failure.
-    /// Such a failure does not quarantine the release. Returns `None` if there is no edit, or if
-    /// `work` is a rollback that undoes it.
+    /// Describes the edit with which `work` starts the database, as a possible cause of a failed start.
+    /// The cluster does not quarantine (block) a release for a failure that an edit may have caused.
+    /// Returns `None` if there is no edit, or if `work` is a rollback that undoes the edit.
     pub(crate) fn changed_settings(&self, work: &Work) -> Option<String> {
         let state = self.state_file.published()?;
         let staged = state

@@ -1,34 +1,38 @@
-//! Watches a node for the length of a plan, and keeps a listener running once the plan restarts or drains the
-//! node. The listener stores the writes that peers replicate while the database is down.
+//! Watches a node for missed replicated writes during a plan, and keeps a listener running once the plan
+//! restarts or drains the node.
 //!
-//! A listener is on standby while it runs without a hold, ready for a crash of the database.
+//! Aegis's peers do not resend a write that a node has missed. The *listener* is a helper process that
+//! stores those writes while the database is down, and *replays* them to it afterwards. Between restarts
+//! it is on *standby*, ready for a crash of the database. The daemon steers it through files (`Control`).
 //!
-//! Three periods nest, from the longest to the shortest:
+//! | Term | Meaning |
+//! |---|---|
+//! | Watch | The period in which the daemon looks for outages, with or without a listener. `Record` stores it |
+//! | Sample | One check of whether the database or the listener receives the peers' writes |
+//! | Outage | A time in which neither did. It is a possible loss of writes |
+//! | Review | A comparison with the peers, which can show that an outage lost nothing |
+//! | Coverage | The listener's settings, and how the node's row counts differed from the peers' at first |
+//! | Planned restart | From `FenceControl::hold` to the end of the replay (`State::restart_coverage`) |
+//! | Hold | The part of a planned restart in which the listener may not replay. `Control::release` ends it |
+//! | Report | The listener's account of its replay |
 //!
-//! | Period | Recorded as | Meaning | Begun by | Ended by |
-//! |---|---|---|---|---|
-//! | Watch | `Record::coverage` | Outages are noted, with or without a listener | `begin_watch`, from `watch_for_outages` or `start` | `maintain` |
-//! | Planned restart | `State::restart_coverage` | The settings are fixed, and a replay is still due | `FenceControl::hold` | `FenceControl::replay`, after the delivery |
-//! | Hold | `Control::hold`, until `release` | The listener stores writes and may not replay them | `FenceControl::hold` | `FenceControl::replay`, before the delivery |
+//! About once a second, `maintain` tells the listener whether the plan wants it, and then takes the first
+//! row that applies (`next_action`). The listener is *idle* if it has no hold and no write to replay.
 //!
-//! Each pass over a watched node (`maintain`) tells the listener whether the plan wants it. It then
-//! takes the first row that applies (`next_action`). `is_idle` means no hold and no write to deliver.
-//!
-//! | Listener | `is_idle` | Plan | Action |
+//! | Listener | Idle | Plan | Action |
 //! |---|---|---|---|
 //! | Is running | Any | Any | Keep watching |
-//! | Has exited, or never ran | Yes | None | End the watch, unless a step, a restart or a review is in progress |
+//! | Has exited, or never ran | Yes | None | End the watch, unless a data check, a restart or a review is in progress |
 //! | Has exited | No | Any | Start it again |
 //! | Has exited | Yes | Wants a listener | Start it again |
 //! | Otherwise | | | Keep watching |
 //!
-//! That pass is also the only periodic renewal of the listener's 30 s lease. If the passes stop, the
+//! `maintain` also renews the listener's 30 s lease. If the daemon dies, the lease expires, and the
 //! listener replays and exits, even during a hold.
 //!
-//! This module never kills a listener or deletes a stored write. It only tells the listener that it
-//! may exit after its replay, and keeps its settings until then. `losses` records the writes that
-//! may have been missed, `review` checks an outage against the peers before it is reported, and `record`
-//! keeps the losses after the watch has ended.
+//! This module never kills a listener or deletes a stored write. It only tells the listener that it may
+//! exit after its replay. `losses` records the writes that may have been missed, `review` carries out the
+//! reviews, and `record` keeps the losses after the watch has ended.
 
 mod drain;
 mod losses;
@@ -63,7 +67,8 @@ use super::state_file::{StateFile, StateGuard};
 use crate::helper::Job;
 use crate::helper::listener::{Control, ListenerSettings};
 
-/// How long a follower may need to apply the end of a plan, after the command has returned.
+/// How long this host's Raft replica may need to apply the end of a plan, after the operator's command
+/// has returned.
 const REPLICA_LAG: Duration = Duration::from_millis(500);
 /// The least time between two starts of a listener that keeps failing.
 const RESTART_INTERVAL: Duration = Duration::from_secs(2);
@@ -82,7 +87,7 @@ pub struct Standby {
     sources: Mutex<Sources>,
 }
 
-/// When the addresses from which peers connect are measured.
+/// How often to measure the source addresses from which peers connect. See `sources`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Measurement {
     OncePerPlan,
@@ -102,7 +107,8 @@ enum Action {
     Respawn,
 }
 
-/// The second table at the top of this file. `is_wanted` is `None` without a plan.
+/// Implements the table of actions at the top of this file. `is_wanted` is whether the plan wants a
+/// listener, or `None` without a plan.
 fn next_action(listener: &Listener, is_idle: bool, is_wanted: Option<bool>) -> Action {
     match listener {
         Listener::Exited | Listener::NeverRan if is_idle && is_wanted.is_none() => Action::EndWatch,
@@ -159,13 +165,14 @@ impl Standby {
         self.sources.locked().addresses.clone()
     }
 
+    /// Returns the peers that may be running, and whose source address is unknown.
     pub(super) fn unmeasured_peers(&self) -> Vec<String> {
         self.sources.locked().unmeasured.clone()
     }
 
     /// Stores whether peers replicate to the node, and finds their addresses. The peers are those in the
     /// database's `--peers` argument and the other cluster members. Returns the listener's settings, or
-    /// `None` if it has nothing to do.
+    /// `None` if a listener would neither shut clients out nor store writes.
     pub(super) async fn discover_peers(
         &self,
         state: &mut StateGuard<'_>,
@@ -188,7 +195,7 @@ impl Standby {
         if !has_peers && !names.is_empty() {
             return Err(DataError::failed("no peer address resolves"));
         }
-        // Connections to any loopback address come from these two.
+        // A peer that listens on any loopback address connects from 127.0.0.1 or ::1.
         if settings.peers.iter().any(IpAddr::is_loopback) {
             settings.peers.insert(Ipv4Addr::LOCALHOST.into());
             settings.peers.insert(Ipv6Addr::LOCALHOST.into());
@@ -224,14 +231,15 @@ impl Standby {
         Ok(Some(settings))
     }
 
-    /// Starts to watch the node, and waits until a released listener runs. Returns the recorded coverage,
+    /// Begins the watch, and waits until a listener runs without a hold. Returns the recorded coverage,
     /// which may keep earlier settings: see `begin_watch`. Changes nothing during a planned restart.
     pub(super) async fn start(
         &self,
         state: &StateGuard<'_>,
         settings: &ListenerSettings,
     ) -> Result<Coverage, DataError> {
-        // The release below would end that restart's hold. Only the guard's owner can begin a restart.
+        // `control.release()` would end the hold of a planned restart. No restart can begin after this
+        // check, because the caller has locked `state`.
         if let Some(coverage) = &state.restart_coverage {
             return Ok(coverage.clone());
         }
@@ -248,8 +256,8 @@ impl Standby {
         Ok(coverage)
     }
 
-    /// Starts, keeps or ends the watch, and returns the losses to report now. Called at least once a
-    /// second.
+    /// Takes a sample, advances the review and runs `maintain`, after beginning a watch if a plan needs
+    /// one. Returns the losses to report now. Called at least once a second.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn watch_replication(&self) -> Result<Vec<LostData>, DataError> {
         let plan = self.site.link.active_plan();
@@ -259,10 +267,12 @@ impl Standby {
             tracing::warn!(%why, "cannot start the write listener");
         }
         let mut record = self.lock_record().await?;
-        // The plan may have changed during the wait. Without the cluster's state, it is unknown:
+        // Read the plan again, because it may have changed while this waited for the lock. If the
+        // cluster's state is unavailable, the plan is unknown:
         // - Samples continue while the watch lasts, because the plan may still be active.
         // - `maintain` assumes no plan, so that a removed node does not keep its listener.
-        // - Reports wait, because one could pause a plan that `defers_reports`.
+        // - Losses are not reported yet. A loss pauses the plan, and a paused plan rolls no failed node
+        //   back, so a plan may ask for that delay (`defers_reports`).
         let plan = self.site.link.active_plan();
         let is_known = self.site.link.applied().is_some();
         record.observe_until_over(is_known && plan.is_none()).await;
@@ -289,8 +299,10 @@ impl Standby {
         }
     }
 
-    /// Takes the last sample if the plan has just ended. A daemon that stops without it could not tell
-    /// the reboot that follows from one during the plan. Also records that the daemon has stopped in order.
+    /// Runs before the daemon exits, and records that it has stopped in order.
+    ///
+    /// If the plan has just ended, this also takes the watch's last sample. Without that sample, the next
+    /// daemon would count a reboot that follows the plan as an outage during the plan.
     pub async fn finish_before_exit(&self) -> Result<(), DataError> {
         if self.lock_record().await?.coverage.is_some() {
             let _ = timeout(REPLICA_LAG, self.plan_end()).await;
@@ -305,7 +317,8 @@ impl Standby {
         self.state_file.record_daemon_stop(true).await
     }
 
-    /// Watches a replicating node before its rehearsal, which may come late or never.
+    /// Begins the watch as soon as `plan` is active, if peers replicate to the node. The node's rehearsal
+    /// (its test of the release) also begins the watch, but may come late or never.
     async fn join_plan(&self, plan: PlanId) -> Result<(), DataError> {
         if !self.site.adapter.can_refuse_clients()
             || self.lock_record().await?.cache.checked_plan == Some(plan)
@@ -321,7 +334,7 @@ impl Standby {
             self.lock_record().await?.cache.checked_plan = Some(plan);
             return Ok(());
         }
-        // If a step is running, the next pass tries again.
+        // If a data check has locked the state, the next call tries again.
         let Some(state) = self.state_file.try_lock().await.transpose() else {
             return Ok(());
         };
@@ -346,7 +359,8 @@ impl RecordGuard<'_> {
         site.helper.create_directory()?;
         let coverage = match self.coverage.clone() {
             Some(earlier) if earlier.listener == *settings => earlier,
-            // Stored writes are delivered under the settings with which they were received.
+            // Each of the next two cases keeps the listener: it still has writes to replay, or its
+            // settings already cover the new ones.
             Some(earlier) if !control.is_finished() => earlier,
             Some(earlier) if control.is_running() && earlier.listener.covers(settings) => earlier,
             Some(earlier) => match dismiss(&control, START_TIMEOUT).await? {
@@ -355,12 +369,12 @@ impl RecordGuard<'_> {
             },
             None => {
                 match dismiss(&control, START_TIMEOUT).await? {
-                    // Without a watch, a report is one that was read and left behind.
+                    // No watch is recorded, so any listener's report is left over and was already read.
                     Dismissal::Exited => self.clear_report()?,
-                    // The listener's record was lost, and its settings with it. The new watch adopts it,
-                    // so that its writes are delivered and its report is collected.
+                    // A listener still has writes, but the record of its watch was lost. The new watch
+                    // adopts it, so that its writes are replayed and its report is collected.
                     Dismissal::Replaying => {
-                        // No planned restart is in progress, so no `replay` is due to end a hold.
+                        // No planned restart is in progress, so nothing else would end a hold.
                         control.release()?;
                         self.has_listener_run = true;
                     }
@@ -369,20 +383,22 @@ impl RecordGuard<'_> {
             }
         };
         self.coverage = Some(coverage.clone());
-        // Locking refreshes the consent only for an existing watch. A new one gets its first value here.
+        // `accepts_loss` is the plan's consent to lose replicated writes. `lock_record` refreshes it only
+        // for an existing watch, so a new watch gets its first value here.
         let plan = site.link.active_plan();
         self.accepts_loss |= plan.is_some_and(|plan| plan.accepts_loss);
         self.observe().await;
         Ok(coverage)
     }
 
-    /// Returns the coverage for `settings`. `earlier` is that of the watch in progress, if any.
+    /// Returns the coverage for `settings`. `earlier` is the coverage of the watch in progress, if any.
     async fn new_coverage(
         &self,
         earlier: Option<Coverage>,
         settings: &ListenerSettings,
     ) -> Coverage {
-        // Missed rows are measured against the gaps to the peers when the watch first had peers.
+        // Tables can differ from the peers' before any outage. Keep the differences from when the watch
+        // first had peers, so that only later ones count as missed rows.
         let row_gaps = match earlier.filter(|it| !it.listener.peers.is_empty()) {
             _ if settings.peers.is_empty() => RowGaps::default(),
             Some(earlier) => earlier.row_gaps,
@@ -396,19 +412,23 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Takes a sample, up to and including the first one after the plan and the replay have ended. The
-    /// listener then exits, and a later sample would report an operator's restart as the plan's loss.
+    /// Takes a sample, unless the watch has taken its last one: the first after both the plan and the
+    /// replay have ended. The listener then exits, and a later sample would blame the plan for an
+    /// operator's restart.
     ///
-    /// The host reads the plan's end from its log before that sample, so no clocks are compared (R26).
+    /// The caller reads `has_plan_ended` before the sample, so their order is known without comparing
+    /// clocks.
     async fn observe_until_over(&mut self, has_plan_ended: bool) {
         if self.has_last_sample {
             return;
         }
         let is_over = self.coverage.is_some() && has_plan_ended && self.is_idle();
         self.observe().await;
+        // Keep sampling during a review, or while an operator may still start a drained node's database.
         if self.awaits_start() || self.is_review_open() {
             return;
         }
+        // The operator has left that database down, so it misses writes once the listener exits.
         if is_over && self.is_left_down() {
             self.note_unless_unreplicated(vec![Note::Down]).await;
         }
@@ -418,17 +438,19 @@ impl RecordGuard<'_> {
     /// Whether the listener is neither held nor has writes to deliver.
     fn is_idle(&self) -> bool {
         let control = self.site.control();
-        // A hold is the absence of the release file, which may also be absent before the first listener.
-        // `is_finished` means that the queue is empty, and that nobody is diverted or shut out.
+        // A hold is the absence of the file that `Control::release` writes. That file may also be absent
+        // before the first listener has run. `is_finished` means that every stored write is replayed, and
+        // that peers and clients reach the database directly.
         let is_held = || !control.is_released() && self.has_listener_run;
         control.is_finished() && !is_held()
     }
 
-    /// Carries out `next_action`.
+    /// Tells the listener whether it is wanted, collects its report if it is idle, and carries out
+    /// `next_action`.
     ///
-    /// An unknown plan counts as none. It means that the cluster state lacks this node, which is permanent
-    /// after its removal, so waiting could keep the listener forever. Ending the watch only stops the
-    /// samples: it requires that every stored write is delivered, and it keeps the unreported losses.
+    /// `plan` is also `None` if the cluster state lacks this node. That is permanent after the node's
+    /// removal, so waiting for the plan could keep the listener forever. Ending the watch is safe: every
+    /// stored write has been replayed by then, and the unreported losses are kept.
     async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), DataError> {
         let Some(coverage) = self.coverage.clone() else {
             return Ok(());
@@ -451,7 +473,7 @@ impl RecordGuard<'_> {
         match next_action(&listener, is_idle, is_wanted) {
             Action::EndWatch if self.is_review_open() => {}
             Action::EndWatch => {
-                // Waiting for the state while the record is locked could deadlock.
+                // Other callers lock the state before the record, so waiting for it here could deadlock.
                 if let Some(state) = self.standby.state_file.try_lock().await?
                     && state.restart_coverage.is_none()
                 {

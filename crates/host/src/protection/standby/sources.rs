@@ -1,8 +1,12 @@
-//! Measures the addresses from which peers connect to this node's database.
+//! Measures the *source* addresses from which peers connect to this node's database.
 //!
-//! A peer's kernel chooses the source by its routes, so it can differ from the address that the peer
-//! listens on. The listener would take that peer for a client, and its writes would arrive out of
-//! order or not at all. Taking a client for a peer loses nothing, so every candidate is included.
+//! While the database restarts, the *listener* process stores the peers' replicated writes and shuts
+//! clients out. It tells them apart by their source address. A peer's kernel chooses the source by its
+//! routes, so it can differ from the address that the peer listens on. The listener would mistake that
+//! peer for a client, and its writes would arrive out of order or not at all. Mistaking a client for a
+//! peer loses nothing, so every possible source is included.
+//!
+//! `measure` asks each peer's daemon for its sources, and that daemon finds them with `towards`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -30,15 +34,19 @@ const RESPONSE_MAX: u64 = 4096;
 #[derive(Debug, Clone, Default)]
 pub(super) struct Sources {
     pub plan: Option<PlanId>,
+    /// The peers' source addresses.
     pub addresses: BTreeSet<IpAddr>,
     /// The listening addresses of the peers whose source is in `addresses`.
     measured: BTreeSet<IpAddr>,
-    /// The other peers, except those that are known to be down.
+    /// The names of the peers whose source is unknown, except those that are known to be down.
     pub unmeasured: Vec<String>,
 }
 
-/// Returns this host's ends of connections to a peer's database. `launch` is that of the local
-/// database, which may know the peer by another address.
+/// Returns the sources from which this host connects to the peer database at `database` (`host:port`):
+/// those that the routing table gives, with port 0, and that of a test connection.
+///
+/// `launch` is how the local database was started. Its `--peers` may name the peer by another address, so
+/// every entry with the same port is included.
 pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr> {
     let mut names = peer_arguments(launch);
     names.retain(|name| port_of(name) == port_of(database));
@@ -52,8 +60,10 @@ pub async fn towards(database: &str, launch: Option<&Launch>) -> Vec<SocketAddr>
         .collect()
 }
 
-/// Lets the database close a connection, which its kernel then lists for a minute. That shows the
-/// source after any address translation that keeps the port.
+/// Makes a test connection to the peer's database, and returns its local address.
+///
+/// The database closes the connection first, so the peer's kernel lists it for another minute. The peer's
+/// daemon finds it there by its port, and so learns the source even after an address translation.
 async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
     let mut stream = TcpStream::connect(database).await?;
     let source = stream.local_addr()?;
@@ -65,7 +75,8 @@ async fn leave_trace(database: &str) -> io::Result<SocketAddr> {
     Ok(source)
 }
 
-/// A peer whose name does not resolve may have been removed, and must not block the others.
+/// Resolves a peer's name, and returns no address if that fails. Such a peer may have been removed, and
+/// must not keep the others from being measured.
 pub(super) async fn resolve(name: &str) -> Vec<SocketAddr> {
     lookup_host(name).await.into_iter().flatten().collect()
 }
@@ -75,8 +86,8 @@ pub fn has_no_peers(launch: Option<&Launch>) -> bool {
     launch.is_some() && peer_arguments(launch).is_empty()
 }
 
-/// Whether the peer is marked down, or refuses connections at all of its addresses. A peer that this
-/// host cannot reach or resolve may still send writes.
+/// Whether an operator has marked the peer down, or it refuses connections at all of its addresses. A
+/// peer that this host cannot reach or resolve does not count as down, because it may still send writes.
 async fn is_down(addresses: &[SocketAddr], marked_down: &[SocketAddr]) -> bool {
     if addresses.iter().any(|it| marked_down.contains(it)) {
         return true;
@@ -90,7 +101,7 @@ async fn is_down(addresses: &[SocketAddr], marked_down: &[SocketAddr]) -> bool {
     !addresses.is_empty()
 }
 
-/// Returns the clients of the database's open and recently closed connections.
+/// Returns the remote addresses of the database's open and recently closed connections.
 async fn recent_clients(settings: &ListenerSettings) -> BTreeSet<SocketAddr> {
     let states = StateFlags::ESTABLISHED | StateFlags::FIN_WAIT2 | StateFlags::TIME_WAIT;
     let sockets = run_blocking(move || tcp::sockets(states)).await;
@@ -107,8 +118,9 @@ pub(super) async fn is_unreplicated(site: &Site) -> bool {
     state.is_ok_and(|it| has_no_peers(it.last_launch())) && site.link.others_have_no_peers().await
 }
 
-/// Measures the peers with these `host:port` names, and adds the results to those of the plan.
-/// `settings` has the addresses that they listen on.
+/// Measures the sources of the peers with these `host:port` names, and returns `sources` with the results
+/// added. Results from an earlier plan are dropped. `settings.peers` has the addresses that the peers
+/// listen on.
 pub(super) async fn measure(
     site: &Site,
     mut sources: Sources,
@@ -134,6 +146,8 @@ pub(super) async fn measure(
         sources
             .measured
             .extend(resolve(&peer.address).await.iter().map(SocketAddr::ip));
+        // A new connection with a reported port is the peer's test connection. Its address is the source
+        // as this host sees it, after any translation.
         let translated = clients
             .difference(&earlier)
             .filter(|client| report.iter().any(|it| it.port() == client.port()));
@@ -141,8 +155,8 @@ pub(super) async fn measure(
             sources.addresses.insert(source.ip().to_canonical());
         }
     }
-    // A peer may have no daemon that responds. It is measured if it runs on this host, or has
-    // connected from the address that it listens on.
+    // A peer may have no daemon that responds. Its source is still known if it runs on this host, or if
+    // it connects from the address that it listens on.
     let mut unknown: Vec<String> = Vec::new();
     for name in names {
         let addresses: BTreeSet<_> = resolve(name).await.iter().map(SocketAddr::ip).collect();

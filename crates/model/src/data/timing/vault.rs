@@ -1,5 +1,5 @@
-//! Estimates how long it takes to import the secrets into Aegis's vault after a restart, while
-//! clients wait.
+//! Estimates how long it takes to import the secrets into Aegis's vault after a restart, while clients
+//! wait. Aegis forgets its secrets when it exits, so the host exports them before the restart.
 //!
 //! Aegis rewrites the vault's whole file for each secret that is written, so the time depends on
 //! the number and the sizes of the secrets. The estimate has three steps:
@@ -18,7 +18,8 @@ const RECORD_BYTES: u64 = 100;
 /// The average space that one byte of a value takes in the file, which stores it as a JSON number
 /// and a comma.
 const STORED_BYTES_PER_BYTE: f64 = 3.57;
-/// The total size that a sample implies may be off by this much, or by a tenth if that is more.
+/// How far the total size that `VaultSize::sample` implies may differ from the total that the file
+/// implies. A tenth of the file's total is allowed instead, if that is more.
 const SAMPLE_ERROR_BYTES: u64 = 1 << 20;
 /// Values of at least this size are timed as a group of their own.
 const LARGE_VALUE_BYTES: u64 = 64 << 10;
@@ -36,8 +37,8 @@ pub struct VaultSize {
 }
 
 impl VaultSize {
-    /// Estimates the total size of the values from the size of the file, which also holds their old
-    /// versions.
+    /// Estimates the total size of the values from the size of the file. The result includes old versions
+    /// of the values, which the file also holds.
     fn value_bytes(&self) -> Option<u64> {
         let with_records = (self.file_bytes? as f64 / STORED_BYTES_PER_BYTE).round() as u64;
         Some(with_records.saturating_sub(self.secrets * RECORD_BYTES))
@@ -45,9 +46,9 @@ impl VaultSize {
 
     /// Whether the sample contradicts the file's size, so that a larger sample is needed.
     ///
-    /// The sample then has too few or too many of the large secrets, or the file has old versions. The
-    /// import's time grows with the square of the number of large secrets, so the total size alone
-    /// cannot predict it.
+    /// Either the sample has too few or too many of the large secrets, or the file holds old versions.
+    /// The file's size cannot replace a good sample, because the import's time grows with the square of
+    /// the number of large secrets.
     pub fn is_sample_misleading(&self) -> bool {
         let scaled_sum = self.sample.iter().sum::<u64>() * self.secrets;
         let total_by_sample = scaled_sum.checked_div(self.sample.len() as u64);
@@ -99,12 +100,12 @@ impl VaultSize {
     }
 }
 
-/// Returns the time to write values of these `sizes`. `sample` holds the measured times of the
-/// first writes.
+/// Returns the time to write values of these `sizes`. Here, `sample` holds the measured times of the
+/// first writes. A single time shows no growth, so it is used for every write.
 ///
-/// The time of a write grows linearly with the size of the vault, so this fits a line and sums it
-/// over all writes. The line goes through the medians of the sample's two halves, so that one
-/// stalled write does not tilt it.
+/// The time of a write grows linearly with the size of the vault, so this fits a line and sums it over
+/// all writes. The line goes through the medians of the sample's two halves, so that one stalled write
+/// does not tilt it.
 pub fn extrapolate_writes(sample: &[Duration], sizes: &[u64]) -> Duration {
     if sample.len() >= sizes.len() {
         return sample.iter().sum();

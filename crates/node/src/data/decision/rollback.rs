@@ -6,8 +6,11 @@
 //! | Target, writer | The old binary, which is to start, and the binary that wrote the current files |
 //! | Model | A kind of data, such as `sql`. Each has its own files, and can be restored alone |
 //! | `copy` | The target's own files, which were saved before the update |
-//! | Trial | A run of binaries on a scratch copy. The *rehearsal* runs its trials before the drain |
+//! | Trial | A run of binaries on a scratch copy. A `Reading` holds the records that one binary counts |
+//! | Rehearsal | A first run of this decision, with its trials, while the node still serves |
 //! | Conversion | An export of a model in a form that the target reads. It loses nothing |
+//! | Verified | A binary is verified once it has passed the data checks after its start |
+//! | Known to be missing | The records that those checks did not find |
 //!
 //! | Case, in order | Restores | Losses |
 //! |---|---|---|
@@ -15,7 +18,7 @@
 //! | `--skip-rehearsal` | The models in `--accept-loss` | Their changes, and what is known to be missing |
 //! | The rehearsal still applies | Its conversions | None |
 //! | The rollback is automatic, the node does not serve, and the host cannot run trials | Nothing | What is known to be missing |
-//! | Otherwise, after a trial | Conversions, then what is still unreadable | The changes to the latter, and what no copy has |
+//! | Otherwise, after a trial | Conversions, then unreadable models from `copy` | Those models' changes, and what `copy` cannot replace |
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -32,6 +35,7 @@ use super::named_models::{covered_restorable, explicitly_named};
 use super::proposal::{Proposal, keep_files, survivors, uncounted_changes};
 use crate::data::evidence::{self, Evidence, Facts, Live, Situation, Stop};
 
+/// Returns the proposal for the first case in the table above that applies.
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let copy = facts.targets_copy(CopyKind::BeforeUpdate);
     if gets_own_files(facts, copy)? {
@@ -45,8 +49,9 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     }
     let is_out_of_service = facts.situation != Situation::Verified || facts.live == Live::Stopped;
     match evidence::gather(facts) {
-        // This host can never run a trial, and its node does not serve. Starting the old binary
-        // destroys nothing, because the files are saved first and the node is verified afterwards.
+        // This host can never run a trial, the rollback is automatic (`recovery`), and the node does not
+        // serve. Starting the old binary destroys nothing, because the files are saved first and the node
+        // is verified afterwards.
         Err(Stop::Objection(Objection::NotRehearsed(DataError::Unavailable { .. })))
             if facts.task.policy.recovery && is_out_of_service =>
         {
@@ -61,17 +66,18 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
 fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
     let is_writer = facts.writer == facts.task.target;
     match facts.situation {
-        // A process that still runs may hold records that its files lack.
+        // Only verified binaries have run. The process must also have stopped, because a running one may
+        // hold records that its files lack.
         Situation::Verified => Ok(is_writer && facts.live == Live::Stopped),
-        // A failed binary has run without clients. The start first undoes that, by restoring the
-        // files that the target wrote.
+        // An unverified binary has run, but clients were shut out. The host discards that binary's
+        // changes before the start, by restoring the files that the target wrote.
         Situation::Fenced { .. } if is_writer => Ok(true),
-        // After any other start that has not passed its checks, only a comparison with `copy` can show
-        // that nothing changed.
+        // An unverified binary has run, and either clients could reach it (`Exposed`) or the target is
+        // not the writer. Only a comparison with `copy` can show that nothing has changed.
         Situation::Fenced { .. } | Situation::Exposed { .. } => match copy {
             None => Ok(false),
-            // Even if the files equal the copy now, the process will save further records in its own
-            // format when it stops. That is harmless only if it is the target itself.
+            // Even if the files equal the copy now, the running process will save further records in its
+            // own format when it stops. That is harmless only if the process runs the target.
             Some(_) if !is_writer && facts.counted().is_some_and(saves_at_stop) => Ok(false),
             Some(copy) => Ok(facts.ask_what_changed_since(copy)?.is_empty()),
         },
@@ -99,9 +105,10 @@ fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Proposal {
     Proposal { losses, start }
 }
 
-/// Reuses the rehearsal after the drain, so that the node need not wait for the same trials again.
-/// Every model that the rehearsal does not vouch for is converted. Returns `None` if there was no usable
-/// rehearsal, or if such a model cannot be converted.
+/// Reuses the rehearsal's result once the node is drained, so that the node need not wait for the same
+/// trials again. Converts each model that the target could not read in the rehearsal, or that has changed
+/// too much since. Returns `None` if there was no usable rehearsal, or if such a model cannot be
+/// converted.
 fn as_rehearsed(facts: &Facts) -> Result<Option<Proposal>, Stop> {
     let Some(models) = evidence::unrehearsed(facts) else {
         return Ok(None);
@@ -117,7 +124,8 @@ fn as_rehearsed(facts: &Facts) -> Result<Option<Proposal>, Stop> {
 }
 
 /// Proposes to convert what the target could not read in its trial, and to restore from `copy` what
-/// cannot be converted.
+/// cannot be converted. `evidence` is the trial's result. Its `shortfall` lists the records that the
+/// target cannot read, and those that the running process has not saved.
 fn after_trial(
     facts: &Facts,
     copy: Option<&CopyId>,
@@ -130,8 +138,8 @@ fn after_trial(
     let uncounted = changed_but_uncountable(facts, copy, evidence.target.ok())?;
     let (restore, lost) = restore_unreadable(facts, copy, evidence.target, unreadable)?;
     let losses = [unsaved, merge(lost, uncounted)].concat();
-    // If an export was only interrupted, another attempt may avoid the loss. The refusal reports that,
-    // and does not ask for consent.
+    // If a model would be lost only because its conversion was interrupted, another attempt may avoid the
+    // loss. Refuse with that reason, instead of asking the operator to accept the loss.
     for (model, why) in conversions.interrupted {
         if losses.iter().any(|loss| loss.model == model) {
             return Err(Objection::NotConverted { model, why }.into());
@@ -139,6 +147,7 @@ fn after_trial(
     }
     let start = Start {
         restores: conversions.proven.into_values().chain(restore).collect(),
+        // The models that are presumed to exist only in memory, but that the target found in its trial.
         survivors: evidence.target.ok().map(|it| survivors(facts, it)),
         readable,
         findings: evidence.findings,
@@ -147,7 +156,8 @@ fn after_trial(
     Ok(Proposal { losses, start })
 }
 
-/// Returns the models whose files have changed since the copy, but that neither binary can count.
+/// Returns a loss for each model whose files have changed since `copy`, but that neither the running
+/// binary nor the target can count.
 ///
 /// The host counts a model through an HTTP route. If that route was renamed or is misconfigured, nothing
 /// shows that the target reads the new records, so they count as lost.

@@ -1,13 +1,16 @@
-//! Finds losses by comparing the *target*, the binary to start, with the data as it was before.
+//! Finds losses by comparing what the *target*, the binary to start, reads with the data as it was
+//! before.
 //!
-//! `unreadable` normally compares the target with the binary that wrote the files. That is not enough
-//! if this binary no longer starts, or is *unverified*: it has not passed the checks after its start,
-//! and may itself have lost data.
+//! A *model* is a kind of data, such as `sql`. A *reading* is what one binary finds in each model, and a
+//! *trial* takes a reading on a scratch copy of the files. A binary is *verified* once it has passed the
+//! data checks after its start.
 //!
-//! Clients may have deleted records since any earlier count, so a lower count alone proves nothing.
-//! *Damage* is what no client can cause in a *model* (a kind of data):
+//! The `unreadable` module normally compares the target with the binary that wrote the files. That is not
+//! enough if the writer no longer starts, or is unverified and so may itself have lost data. This module
+//! then uses an earlier reading. Clients may have deleted records since, so a lower count alone proves
+//! nothing. Only *damage* counts, which no client can cause:
 //!
-//! | Damage | The target, in its trial on a scratch copy |
+//! | Damage | The target, in its trial |
 //! |---|---|
 //! | An unread file | Has the model, but gets no record from the file |
 //! | An ignored file | Lacks the model, although the file has content |
@@ -22,13 +25,14 @@ use super::facts::Facts;
 use super::questions::Stop;
 use super::situation::Situation;
 
-/// Returns the damage that the target's reading shows in the stored models.
+/// Returns the damage that the target's reading shows in the models that are stored in files.
 ///
-/// Damage from before the update is no loss, so the target is compared with the best baseline there is:
+/// Damage from before the update is no loss. The target is therefore compared with a *baseline*, the best
+/// earlier reading that is available:
 ///
 /// | Baseline, in order | Reported |
 /// |---|---|
-/// | The last verified reading | Newly unread or ignored files, and vanished models |
+/// | The last verified reading (`facts.earlier`) | Newly unread or ignored files, and vanished models |
 /// | A trial of the newest copy | Newly unread or ignored files. The copy may be old, so its counts are not used |
 /// | None | Every unread or ignored file |
 pub(super) fn find(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
@@ -37,7 +41,8 @@ pub(super) fn find(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
     let all_bad_files = bad_files_since(&Reading::default());
     let mut damage = match &facts.earlier {
         Some(verified) => merge(verified.damaged_by(target), verified.ignored_by(target)),
-        // The copy could only excuse a bad file, so its trial is not needed.
+        // A trial of the copy could only show that a bad file was already bad. No file is bad, so skip
+        // it.
         None if all_bad_files.is_empty() => Vec::new(),
         None => ask_to_read_newest_copy(facts)?.map_or(all_bad_files, bad_files_since),
     };
@@ -57,11 +62,14 @@ fn ask_to_read_newest_copy(facts: &Facts) -> Result<Option<&Reading>, Stop> {
     Ok(facts.ask_for_trial(trial)?.reading().ok())
 }
 
-/// Returns what an unverified binary that clients could reach has lost, unless the target reads it
-/// again. `unverified` is what that binary reads now, if that is known.
+/// Returns the losses that remain after an unverified binary has run while clients could reach it
+/// (`Situation::Exposed`), and nothing in any other situation. They are the records that this binary
+/// lacked and that the target does not bring back, and the damage from `find`. `unverified` is the
+/// unverified binary's current reading, if there is one.
 ///
-/// `Exposed::suspect` is not used. It names what an attempt before the last one lacked, which may have
-/// returned since, so it proves no loss. Those models are checked strictly after the start instead.
+/// `Exposed::suspect` is not used. It names the models in which an even earlier start lacked records.
+/// Those may have returned since, so it proves no loss. The checks after the target's start cover those
+/// models.
 pub(super) fn left_by_unverified_binary(
     facts: &Facts,
     target: &Reading,
@@ -77,8 +85,8 @@ pub(super) fn left_by_unverified_binary(
             still_missing.push(loss.clone());
             continue;
         };
-        // If the binary that lost the records has regained its count, clients may have written new
-        // ones in their place. A full count of the target then proves nothing.
+        // If the unverified binary's count is back at the verified one, clients may have written new
+        // records in place of the lost ones. The loss then stands even if the target has a full count.
         let has_full_count = |now: &Reading| verified.loss(&loss.model, now).is_none();
         let may_be_masked = loss.records().is_some() && unverified.is_some_and(has_full_count);
         match verified.loss(&loss.model, target) {

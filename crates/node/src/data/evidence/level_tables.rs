@@ -1,14 +1,21 @@
-//! Decides whether a node missed replicated writes in an outage outside a plan, which no listener covers.
+//! Decides whether a node missed its peers' replicated writes while its database was down outside a plan.
+//! During a plan the host stores those writes, but otherwise nothing does.
+//!
+//! A *reading* counts each table's rows on this node and on its peers. A table's *gap* is this node's
+//! rows minus a peer's, and the table is *level* if it has no gap. A *run* is one database process.
+//! `find_level` records the level tables while a run serves, and `find_gaps` checks them once the next
+//! run has started. Each takes two consecutive readings, `first` and `last`, which are the same one if no
+//! new gap needed confirming.
 //!
 //! The only evidence is the number of rows, so a missed `UPDATE` goes unnoticed. Aegis does not replicate
-//! parameterized statements or transactions, so tables can also differ rightly. A gap therefore counts
-//! only if it has every mark of a missed write:
+//! parameterized statements or transactions, so tables can also differ without any outage. A gap
+//! therefore counts only if it meets all of these conditions:
 //!
 //! | Condition | What it rules out |
 //! |---|---|
 //! | The table was level before the outage | A table that has always differed |
 //! | All peers have the same number of rows | An unreplicated write to a peer |
-//! | That number has moved away from this node's since | An unreplicated write to this node |
+//! | The peers' number has changed since then, in the direction of the gap | An unreplicated write to this node |
 //! | Two readings show the same gap | A write in flight |
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +27,8 @@ use aegis_updates_model::data::table_gaps::TableGaps;
 use super::row_gaps::overlap;
 use crate::data::records::LevelTables;
 
-/// How long after the start of a run its comparison waits for every peer, and for steady counts.
+/// For how long after the start of a run `find_gaps` waits for every peer to respond, and for steady
+/// gaps.
 const COMPARISON_TIMEOUT_MS: u64 = 300_000;
 
 /// The rows of each table on this node and on its peers, read at the same time.
@@ -60,14 +68,17 @@ impl TableCounts {
         self.gaps_to_peers(table).iter().all(|gap| *gap == 0)
     }
 
-    /// Whether a table differs that did not before. A second reading then rules out a write in flight.
+    /// Whether a table has a gap although it was level `before`, or although there is no earlier record.
+    /// The caller then takes a second reading, to rule out a write in flight.
     pub(crate) fn has_new_difference(&self, before: Option<&LevelTables>) -> bool {
         let was_level = |table: &str| before.is_none_or(|it| it.rows_of(table).is_some());
         let mut tables = self.tables().into_iter();
         tables.any(|table| was_level(table) && !self.is_level(table))
     }
 
-    /// Returns the part of a table's gap that missed writes explain. It had `level_rows` before.
+    /// Returns the part of a table's gap that missed writes explain. `level_rows` is the table's number
+    /// of rows when it was last level. Missed writes explain only as much as the peers' number has
+    /// changed since, and nothing if the peers disagree.
     fn missed_rows(&self, table: &str, level_rows: u64) -> i64 {
         let gaps = self.gaps_to_peers(table);
         let peers_agree = gaps.iter().min() == gaps.iter().max();
@@ -79,7 +90,8 @@ impl TableCounts {
     }
 }
 
-/// Returns the tables that are level in either reading of `run`, or `None` if no peer has responded.
+/// Records which tables are level in either reading of `run`, with their rows, and which differ. Returns
+/// `None` if no peer has responded in one of the readings.
 pub(crate) fn find_level(run: Run, first: &TableCounts, last: &TableCounts) -> Option<LevelTables> {
     if !first.has_any_peer() || !last.has_any_peer() {
         return None;
@@ -99,8 +111,12 @@ pub(crate) fn find_level(run: Run, first: &TableCounts, last: &TableCounts) -> O
     Some(level)
 }
 
-/// Returns the gaps that the outage has left, or `None` to compare again later. The new run has lasted
-/// for `run_age_ms`.
+/// Returns the gaps that the outage has left in the tables that were level `before`. The new run has
+/// lasted for `run_age_ms`.
+///
+/// Until `COMPARISON_TIMEOUT_MS`, this returns `None` to ask for a later attempt if a peer has not
+/// responded, or if a gap is still changing and no steady one shows a loss. After that, it ignores those
+/// peers and gaps.
 pub(crate) fn find_gaps(
     before: &LevelTables,
     first: &TableCounts,

@@ -1,7 +1,10 @@
 //! Lets the decision about a node's data request facts that are expensive to gather.
 //!
-//! The decision is a pure function, so it cannot itself run a *trial*: a start of database binaries
-//! on a scratch copy of the data. It calls an `ask_` method, which looks in `Facts::answers`:
+//! The decision determines whether a binary may start on the node's data. It is a pure function of
+//! `Facts`, so it cannot itself run a *trial*: a start of database binaries on a scratch copy of the
+//! data, which counts the records that each one reads. It asks a `Question` through an `ask_` method
+//! instead. That method looks in `Facts::answers`, which holds the results that the host has gathered so
+//! far:
 //!
 //! | The answer | Result | What follows |
 //! |---|---|---|
@@ -12,8 +15,8 @@
 //! Neither a missing nor a failed answer can therefore be taken for evidence.
 //!
 //! A failed trial has two possible refusals. The message of `Objection::NotRehearsed` may advise
-//! `--skip-rehearsal`. Once a loss is suspected, that advice would lose the data, so the refusal is
-//! `Objection::Failed` instead.
+//! `--skip-rehearsal`, which starts the binary without trials. Once a loss is suspected, that advice
+//! would lose the data, so the refusal is `Objection::Failed` instead.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +32,7 @@ pub(crate) enum Question {
     Trial(Trial),
     /// The models (kinds of data) whose live files differ from those in this copy.
     Changes(CopyId),
-    /// A listing of those of these files that belong to no known model.
+    /// A listing of the files that belong to no model, among the live files or in a copy.
     OtherFiles(Files),
     /// A second count of the live database.
     Recount,
@@ -56,8 +59,10 @@ impl From<Objection> for Stop {
 }
 
 impl Facts {
+    /// Asks for the outcome of `trial`.
     pub(crate) fn ask_for_trial(&self, trial: Trial) -> Result<&TrialOutcome, Stop> {
-        // The decision waits for a save only after a trial has found too few records.
+        // The decision asks `Question::AfterSave` only after a trial has found too few records, so an
+        // answer to that question means that a loss is suspected.
         let suspects_loss = !self.answers.after_save.is_empty();
         match self.answers.trials.get(&trial) {
             Some(Ok(outcome)) => Ok(outcome),
@@ -76,11 +81,14 @@ impl Facts {
     /// Describes a second trial, which checks a suspected loss in `model`.
     pub(crate) fn confirming_trial(&self, binaries: &[Digest], model: &str) -> Trial {
         let mut trial = Trial::new(&self.files(), binaries);
-        // Answers are looked up by trial. Hashing the model makes this one differ from the first.
+        // Answers are looked up by trial, so an identical trial would only return the first outcome.
+        // Asking for a hash of the model's content makes this trial a different one.
         trial.digests.insert(model.to_owned());
         trial
     }
 
+    /// Asks for the outcome of `confirming_trial`. A loss is already suspected, so a failure is always
+    /// `Objection::Failed`.
     pub(crate) fn ask_for_confirming_trial(
         &self,
         binaries: &[Digest],
@@ -94,11 +102,13 @@ impl Facts {
         }
     }
 
-    /// Asks for the models whose current files may differ from those in `copy`.
+    /// Asks for the models whose current files may differ from those in `copy`. The current files
+    /// (`files`) are the live ones, or the copy that will replace them after a failed start.
     pub(crate) fn ask_what_changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
         match &self.files() {
             Files::Copy(current) if current == copy => Ok(BTreeSet::new()),
-            // The host cannot compare two copies, so anything may differ.
+            // The host cannot compare two copies, so every model may differ, and so may the files of no
+            // model.
             Files::Copy(_) => {
                 let mut all = self.layout.restorable.clone();
                 all.insert(OTHER_FILES.to_owned());
@@ -128,8 +138,9 @@ impl Facts {
         })
     }
 
-    /// Whether a binary of the trial found damaged files, or fewer records than the live database
-    /// holds. Without a live count, the trial's first binary is the reference.
+    /// Whether a binary of the trial found files that were damaged since the last verified count, or
+    /// fewer records than the live database holds. Without a live count, the trial's first binary is the
+    /// reference. Models whose loss the operator has accepted do not count.
     fn shows_shortfall(&self, outcome: &TrialOutcome) -> bool {
         let [first] = outcome.readings();
         let reference = self.counted().or(first.ok());
@@ -139,7 +150,8 @@ impl Facts {
             losses.extend(last_verified.damaged_by(reading));
             losses.extend(reference.iter().flat_map(|it| it.losses(reading)));
         }
-        // A trial proves nothing about files that changed while they were copied, or about memory.
+        // A trial proves nothing about a model whose files changed while they were copied (`torn`), or
+        // that exists only in the live process's memory.
         let excused = &outcome.torn | &self.layout.in_memory;
         let mut models = losses.iter().map(|loss| &loss.model);
         models.any(|model| !excused.contains(model) && !self.consent_covers(model))

@@ -1,8 +1,12 @@
-//! Compares the tables of this node with those of its peers.
+//! Compares the row counts of this node's SQL tables with those of its peers.
 //!
-//! Row counts do not show a missed update, and Aegis never replicates some writes, so a difference
-//! alone is no loss. A plan's summary and `doctor` only report it. It is evidence of a loss only in a
-//! table that was level before an outage.
+//! A *reading* counts the rows on all nodes once. A table's *gap* is this node's rows minus a peer's, and
+//! the table is *level* if it has no gap. A write in flight also causes a gap, so the caller builds a
+//! `Comparison` from one reading, and then confirms it with later ones.
+//!
+//! Aegis never replicates some writes, so a gap alone is no loss, and a plan's summary and the `doctor`
+//! command only report it. A gap is evidence of a loss only in a table that was level before an outage.
+//! Row counts do not show a missed `UPDATE` at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +15,7 @@ use aegis_updates_model::data::error::DataError;
 use aegis_updates_model::data::table_gaps::TableGaps;
 use serde::{Deserialize, Serialize};
 
-/// A node's live rows by table.
+/// The number of rows in each table of a running node, or why it could not be counted.
 pub type Tables = BTreeMap<String, Result<u64, DataError>>;
 
 /// This node's row count minus the peer's, by peer and table, for the tables in which they differ.
@@ -24,7 +28,7 @@ enum Difference {
     Rows(i64),
     MissingHere(i64),
     MissingThere(i64),
-    /// Every reading found a gap, but not the same one. This is the last.
+    /// Every reading found a gap, but not the same one. The number is the latest gap.
     Unsettled(i64),
     Uncounted(DataError),
 }
@@ -46,6 +50,7 @@ impl Difference {
         }
     }
 
+    /// Returns the gap, unless it kept changing or the table could not be counted.
     const fn gap(&self) -> Option<i64> {
         match self {
             Self::Rows(rows) | Self::MissingHere(rows) | Self::MissingThere(rows) => Some(*rows),
@@ -53,7 +58,8 @@ impl Difference {
         }
     }
 
-    /// Combines this difference with the one that the next reading found.
+    /// Combines this difference with the one that the next reading found. A table that could not be
+    /// counted stays so, and a gap that has changed becomes `Unsettled`.
     fn followed_by(&self, later: &Self) -> Self {
         match (self, later) {
             (Self::Uncounted(_), _) => self.clone(),
@@ -68,7 +74,8 @@ impl Difference {
 pub struct Comparison(BTreeMap<String, Result<BTreeMap<String, Difference>, DataError>>);
 
 impl Comparison {
-    /// Compares one reading, and leaves out the gaps in `known`.
+    /// Compares the tables of one reading. A gap is left out if `known`, the gaps of an earlier
+    /// comparison, has the same one.
     pub fn between(
         local: &Result<Tables, DataError>,
         peers: impl IntoIterator<Item = (String, Result<Tables, DataError>)>,
@@ -99,7 +106,8 @@ impl Comparison {
         counted.map(|(table, _)| table.clone()).collect()
     }
 
-    /// Keeps the differences that a later reading also found.
+    /// Drops the differences that the `later` reading no longer found, and updates the others. A table
+    /// that could not be counted is kept, because the later reading leaves it out.
     pub fn confirm(&mut self, later: &Self) {
         for (peer, later) in &later.0 {
             let Some(Ok(tables)) = self.0.get_mut(peer) else {
@@ -116,6 +124,7 @@ impl Comparison {
         }
     }
 
+    /// Returns the steady gaps to each peer that could be compared.
     pub fn gaps(&self) -> RowGaps {
         let gap = |(table, it): (&String, &Difference)| Some((table.clone(), it.gap()?));
         let compared = self.0.iter().filter_map(|(peer, tables)| {
@@ -130,8 +139,9 @@ impl Comparison {
         self.findings().iter().all(RowFinding::is_gap)
     }
 
-    /// Returns the gaps to all peers in the tables that were level in `known`. A peer is left out unless
-    /// it was compared both then and now.
+    /// Returns the gaps that suggest missed writes: those that this node has to every peer, in tables
+    /// that were level in the earlier comparison `known`. A peer is left out unless it was compared both
+    /// then and now.
     pub fn gaps_in_level_tables(&self, known: &RowGaps) -> TableGaps {
         let present = self.gaps();
         let by_peer = present.0.iter().filter_map(|(peer, gaps)| {
@@ -143,7 +153,8 @@ impl Comparison {
         shared_gaps(&Vec::from_iter(by_peer))
     }
 
-    /// Returns nothing only if every table was compared with every peer, and is equal. Gaps come first.
+    /// Lists the differences and the failed comparisons, with the steady gaps first. The list is empty
+    /// only if every table was compared with every peer's, and none differs.
     pub fn findings(&self) -> Vec<RowFinding> {
         let mut findings = Vec::new();
         for (peer, tables) in &self.0 {
@@ -187,7 +198,7 @@ pub(super) fn overlap(first: i64, second: i64) -> i64 {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RowFinding {
     peer: String,
-    /// `None` for all tables.
+    /// `None` if none of the peer's tables could be compared.
     table: Option<String>,
     difference: Difference,
 }

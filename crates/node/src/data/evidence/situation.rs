@@ -1,9 +1,9 @@
 //! Determines which of a node's files can be trusted, from what has run on them during a restart.
 //!
-//! A restart can take several attempts, such as an update and then its rollback. They share one
-//! *origin*: the last binary whose data passed the checks, and the copy of its files. A binary that
-//! has started since is *unverified*. A *fence* is an unbroken period in which the host shuts all
-//! clients out.
+//! A restart can take several *attempts* to start a binary, such as an update and then its rollback. They
+//! share one *origin*: the last *verified* binary, whose data passed the checks, and the copy of its
+//! files. A binary that has started since is *unverified*. The *live files* are those in the data
+//! directory. A *fence* is an unbroken period in which the host shuts all clients out.
 //!
 //! Only `Fenced` lets the origin's copy replace the live files without the operator's consent. It
 //! needs proof that no client has written, so any doubt yields `Exposed`.
@@ -23,13 +23,14 @@ pub(crate) enum Situation {
     /// damaged, and hold nothing that `copy` lacks. Ends when the data is verified or the fence ends.
     Fenced {
         copy: CopyId,
-        /// An earlier attempt converted data for an older binary. Restoring the copy undoes that.
+        /// An earlier attempt converted data into an older binary's format. Restoring the copy undoes
+        /// that.
         was_converted: bool,
-        /// What the unverified binary lost, if the task retries that same binary.
+        /// The records that the unverified binary lost, if that same binary is about to be started again.
         lost_by_target: Vec<Loss>,
     },
-    /// An unverified binary has run, and clients may have written to it. The live files lack
-    /// `missing`, and no copy is known to be current. Ends with the verification.
+    /// An unverified binary has run, and clients may have written through it. The live files lack the
+    /// records in `missing`, and no copy is known to be current. Ends when the data is verified.
     Exposed {
         missing: Vec<Loss>,
         /// The models (kinds of data) in which an earlier attempt lost records without consent.
@@ -39,8 +40,9 @@ pub(crate) enum Situation {
 }
 
 impl Situation {
-    /// Classifies the restart in `records` for a start of `target`. `fence` is the current fence.
-    /// `in_memory` are the models that the host exports from one process and imports into the next.
+    /// Classifies the restart in `records`, the host's durable state of the data checks, for a start of
+    /// the binary `target`. `fence` is the current fence. `in_memory` are the models that have no lasting
+    /// files, such as the secrets, which the host exports from one process and imports into the next.
     pub(crate) fn of(
         records: &Records,
         fence: Option<&Fence>,
@@ -49,15 +51,16 @@ impl Situation {
     ) -> Self {
         let restart = match records.restart() {
             Some(Restart::Planned(_)) | None => return Self::Verified,
-            // The restore of a `--back-up-data` copy gives a verified binary its own files back.
-            // If that restore was interrupted, `Step::require_repair` has refused every task that would
-            // not repeat it, unless the copy is gone and the mixed files are all that is left.
+            // A `--back-up-data` copy holds the whole directory, so restoring it gives a verified binary
+            // its own files back. An interrupted restore leaves mixed files, but `Step::require_repair`
+            // then permits only a start that repeats the restore. If the copy is gone, the mixed files
+            // are all that is left to trust.
             Some(restart) if restart.restores_backup() => return Self::Verified,
             Some(restart) => restart,
         };
         let mut missing = restart.missing().to_vec();
         if records.carry().is_import_due() {
-            // These records are not lost: the export still has them, and the next process gets them.
+            // The import is still to come, so the export has these records and they are not lost.
             missing.retain(|loss| !in_memory.contains(&loss.model));
         }
         match &restart.origin().copy {
@@ -81,7 +84,8 @@ impl Situation {
         matches!(self, Self::Fenced { was_converted, .. } if *was_converted)
     }
 
-    /// Returns what the trusted files are known to lack. The origin's copy lacks nothing.
+    /// Returns the records that the trusted files are known to lack. In `Fenced`, the trusted files are
+    /// the origin's copy, which lacks nothing.
     pub(crate) fn missing(&self) -> Vec<Loss> {
         match self {
             Self::Exposed { missing, .. } => missing.clone(),

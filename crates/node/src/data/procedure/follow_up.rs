@@ -1,4 +1,8 @@
-//! Carries out the steps that `decision::follow_up` chooses between planned restarts.
+//! Carries out the data checks that run between planned restarts. `decision::follow_up` chooses them.
+//!
+//! The host follows each *run* (one database process), so that it notices data that a crash or a restart
+//! by hand has lost. Findings wait in the *outbox*, a part of the data checks' durable records, until the
+//! caller has moved them to the host's ledger, from which they are reported to the cluster.
 
 use aegis_updates_model::data::DataError;
 
@@ -11,24 +15,35 @@ use crate::data::decision::carry_step::CarryStep;
 use crate::data::decision::follow_up::FollowUp;
 use crate::data::records::Delivery;
 
-/// Runs one step. Its findings go to the outbox, also if it fails. It is safe to interrupt and to repeat.
+/// Runs the check that is `due`. Its findings go to the outbox, even if it fails. It is safe to interrupt
+/// and to repeat.
 pub async fn follow_up(host: &mut impl DataHost, due: FollowUp) -> Result<(), DataError> {
     let mut step = Step::load(host).await?;
-    // A planned restart may have begun since the step was chosen.
+    // A planned restart may have begun since this check was chosen. That restart checks the data itself.
     if step.records.restart().is_some() {
         return Ok(());
     }
     match due {
+        // A run has exited. Look for cut-off files before the next run overwrites them.
         FollowUp::InspectFiles => step.inspect_exit().await.map(drop),
+        // Compare the new run's record counts with the last ones of the previous run.
         FollowUp::CompareRun { is_plan_open } => step.compare_run(is_plan_open).await,
+        // Delete a copy of the data that was kept only for a plan which has ended.
         FollowUp::EndPlan { keeps_following } => step.end_plan(keeps_following).await,
+        // Start to follow a run that no plan has verified.
         FollowUp::BeginFollowing => step.begin_following().await,
+        // Count the records again, so that the run's exit is judged by recent counts.
         FollowUp::RefreshReading => step.refresh_reading().await,
+        // Compare the SQL tables with the peers', to find missed writes.
         FollowUp::CompareTables => step.compare_tables().await,
+        // Check that a binary which was installed outside a plan can read the data.
         FollowUp::CheckReplacement { installed } => check_replacement(host, installed).await,
+        // Keep the secrets, which Aegis forgets when it exits, by exporting and importing them.
         FollowUp::Carry { step, needs_export } => match step {
             CarryStep::Wait | CarryStep::Watch => Ok(()),
             CarryStep::RenewExport => export_for_reboot(host).await.map(drop),
+            // `catch_up` notes the exit of a stopped process or imports into a running one, and then
+            // deletes the export if nothing needs it.
             CarryStep::Recover
             | CarryStep::Import
             | CarryStep::DropExport
@@ -37,7 +52,7 @@ pub async fn follow_up(host: &mut impl DataHost, due: FollowUp) -> Result<(), Da
     }
 }
 
-/// Removes from the outbox what has reached the ledger.
+/// Removes the `delivered` findings from the outbox, once the ledger has stored them.
 pub async fn confirm_delivery(
     host: &mut impl DataHost,
     delivered: &Delivery,
