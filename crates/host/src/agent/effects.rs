@@ -1,7 +1,7 @@
 //! The interface through which the driver, the host's event loop, performs local I/O.
 //!
-//! `Executor` is the only production implementation. In-process tests implement it with simulated
-//! databases. The host state machine decides which effect runs and when.
+//! The host state machine decides which *effect*, an operation on this host, runs and when. `Executor` is
+//! the only production implementation. In-process tests implement the trait with simulated databases.
 
 use aegis_updates_host_database::AdapterError;
 use aegis_updates_host_managers::ManagerError;
@@ -25,8 +25,8 @@ pub trait HostEffects: Send + Sync + 'static {
 
     /// Runs one effect, such as staging a binary or stopping the database.
     ///
-    /// An effect that cannot be cancelled as a whole still uses `cancel` to abandon a step that
-    /// only waits, such as a download.
+    /// `cancel` signals that the result is no longer needed. An effect that must not stop halfway may
+    /// still abandon a part that only waits, such as a download.
     fn run<'a>(
         &'a self,
         effect: &'a Effect,
@@ -37,11 +37,12 @@ pub trait HostEffects: Send + Sync + 'static {
     /// which is whether the node is out of rotation, is copied into the result.
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe>;
 
-    /// Discards the process manager's cached status. Called when the leader gives this node a new
-    /// desired state.
+    /// Discards the cached status that the process manager last reported for the database. Called when
+    /// the leader gives this node a new desired state.
     fn invalidate_cache(&self) {}
 
-    /// Builds the health sample for the leader from the latest `probe`.
+    /// Builds the health sample for the leader from the latest `probe`. `switch` holds the readiness that
+    /// this node reports to the load balancer.
     fn sample<'a>(
         &'a self,
         ledger: &'a Ledger,
@@ -49,13 +50,14 @@ pub trait HostEffects: Send + Sync + 'static {
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample>;
 
-    /// Reads the database's statement counters, which show whether a new release fails more
-    /// statements.
+    /// Reads how many SQL statements the database has run and how many have failed, which shows whether a
+    /// new release fails more of them. A first login for this purpose is made only if `may_log_in` is
+    /// set, because Aegis blocks an address after failed logins.
     fn statements(&self, _may_log_in: bool) -> BoxFuture<'_, Result<Counters, Unread>> {
         Box::pin(async { Err(Unread::Unsupported) })
     }
 
-    /// Repeats the drain request, because some databases undo a drain automatically.
+    /// Asks the database again to drain, because some databases end a drain automatically.
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>>;
 
     /// Restarts the process manager if it has died, and returns a description of the repair, or
@@ -65,26 +67,28 @@ pub trait HostEffects: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
-    /// Prepares the database's service for its restart, while the node still serves. The drain
-    /// repeats this, and reports a failure.
+    /// Prepares the database's service (its entry in the process manager) and the listener for the
+    /// restart, while the node still serves. The drain repeats this preparation, so only a failure at
+    /// that point is reported.
     fn before_drain(&self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Returns the waits for the load balancer that this host can skip, because `before_drain`
-    /// found that clients' connections will wait through the restart.
+    /// Returns which of the usual waits for the load balancer this host can skip. Those waits keep
+    /// requests from failing, so some are needless if `before_drain` has found that the listener will
+    /// make clients wait through the restart.
     fn needless_waits(&self) -> &'static [BalancerWait] {
         &[]
     }
 
-    /// Waits until the shared binary matches this node's finished update or rollback. A shared
-    /// binary is one file from which several nodes on this machine were started.
+    /// After this node's update or rollback, waits until a shared binary has been replaced, if that is
+    /// due. A *shared binary* is one file from which several nodes on this machine were started.
     fn after_update(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {})
     }
 
-    /// Keeps a shared binary current, and removes what a plan added to the service. Called every
-    /// second.
+    /// Keeps a shared binary on the highest version that its nodes run, and removes what a finished plan
+    /// has added to the process manager's configuration. Called every second.
     fn maintain_service(&self) -> BoxFuture<'_, Result<(), DataError>> {
         Box::pin(async { Ok(()) })
     }

@@ -5,8 +5,8 @@
 //! remembers the last process and its result, so several callers can ask for the hook without
 //! running it twice.
 //!
-//! While firewall rules shut clients out for a restart (the *fence*), the hook may not reach the
-//! database either. The start then runs it in the background, and `finish_after_start` collects it.
+//! During a restart, firewall rules shut clients out (the *fence*), and they may block the hook too. The
+//! executor then runs the hook in the background, and later calls `finish_after_start` for the result.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,8 +38,8 @@ impl HookRunner {
         self.run_after_start(process, time_limit, true).await
     }
 
-    /// Waits for a hook that runs in the background. If that has failed, the fence may have been the
-    /// cause, so the hook gets one more attempt.
+    /// Waits for a run of the hook that is in progress in the background. If that run fails, the fence
+    /// may have been the cause, so the hook gets one more attempt.
     pub(super) async fn finish_after_start(
         &self,
         process: ProcessIdentity,
@@ -48,12 +48,13 @@ impl HookRunner {
         self.run_after_start(process, time_limit, false).await
     }
 
+    /// Whether the hook is running. `last_started` is locked for exactly that time.
     pub(super) fn is_after_start_running(&self) -> bool {
         self.last_started.try_lock().is_err()
     }
 
-    /// Runs the hook until it succeeds, its time is up or the process exits. If it has already failed
-    /// for this process and `always_retries` is false, it gets only one attempt.
+    /// Runs the hook until it succeeds, `time_limit` passes or the process exits. If the hook has already
+    /// failed for this process and `always_retries` is false, the hook gets only one attempt.
     async fn run_after_start(
         &self,
         process: ProcessIdentity,
@@ -74,7 +75,9 @@ impl HookRunner {
         }
         let retries = always_retries || *last != unfinished;
         *last = unfinished;
-        // The hook of a release that has crashed must not delay that of its rollback.
+        // Stop waiting for the hook once the process has exited. After a crash of a new release, this
+        // call would otherwise keep the lock, and delay the hook for the process that the rollback
+        // starts.
         let exited = async {
             sleep(RETRY_INTERVAL).await;
             while process.is_running() {
@@ -89,8 +92,9 @@ impl HookRunner {
         Ok(())
     }
 
-    /// Runs the hook's command. With `retries` it repeats a failure, because the database may not have
-    /// opened its port yet. An exit of the database is no error here: verification reports it.
+    /// Runs the hook's command. If `retries` is set, a failed command is run again, because the database
+    /// may not have opened its port yet. An exit of the database is no error here: verification reports
+    /// it.
     async fn run_hook_command(
         &self,
         process: ProcessIdentity,
@@ -115,7 +119,8 @@ impl HookRunner {
             if !process.is_running() {
                 break;
             }
-            // An attempt without time to finish would replace this error with a timeout.
+            // Do not retry in the last second. That attempt could time out, and the timeout would hide
+            // this more useful error.
             if !retries || time_left() < RETRY_INTERVAL * 4 {
                 let why = format!("hook after_start failed: {error}");
                 tracing::warn!("{why}");
@@ -125,9 +130,9 @@ impl HookRunner {
         }
         Ok(())
     }
-    /// Runs the hook in the background if the node is being verified and the hook has not run for
-    /// its process. That happens if the daemon was killed during the restart, which the process
-    /// manager then completed.
+    /// Runs the hook in the background if the node is being verified and the hook has not run for its
+    /// process. That happens if the daemon was killed during the restart, and the process manager started
+    /// the database without the daemon.
     pub(super) fn run_missed_after_start(self: &Arc<Self>, ledger: &Ledger, probe: &HealthProbe) {
         let (Some(Step::Verifying), Some(work), Some(process)) =
             (ledger.step(), &ledger.work, probe.process)

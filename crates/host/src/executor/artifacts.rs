@@ -5,8 +5,8 @@
 //! - `back_up` saves the current binary for a rollback, and `check_backup` verifies a saved one.
 //! - `swap` renames the prepared copy over the install path.
 //!
-//! This file also stores the release repository's root metadata, which signatures are verified
-//! against.
+//! The *install path* is the file from which the database starts. `pin_root` also stores the release
+//! repository's *root metadata*, which lists the keys that may sign releases.
 
 use std::path::PathBuf;
 
@@ -32,10 +32,10 @@ use crate::executor::peer_fetch::FetchTarget;
 
 /// The number of files that one swap creates in a directory: the new file and a temporary one.
 const INODES_NEEDED: u64 = 2;
-/// The timeout for removing a prepared binary. Any disk that can still serve a database is faster,
-/// and the node can return to rotation even if the removal times out.
+/// The timeout for removing a prepared binary. It can be short, because a working disk needs far less
+/// time, and the node can return to rotation even if the removal times out.
 const REMOVE_TIMEOUT: Millis = Millis::seconds(10);
-/// How long the staging of a rollback waits for the old binary to be written.
+/// How long `stage_rollback` waits for the old binary to be written next to the install path.
 const EARLY_PREPARE_TIMEOUT: Millis = Millis::seconds(10);
 
 /// The lock on the files next to the install path. It guards the prepared binary, if there is one.
@@ -53,6 +53,7 @@ impl Executor {
         timeout: Millis,
         cancel: &CancellationToken,
     ) -> Result<EffectOutput, Failure> {
+        // Stop any download that began ahead of the plan, because this function now fetches the release.
         self.cancel_prefetch();
         let release_fetcher = self.fetcher();
         let signed = release_fetcher.verify_release(target, running).await?;
@@ -66,8 +67,8 @@ impl Executor {
             signed,
             timeout,
         );
-        // A download can take half an hour, so it is cancellable. The next attempt starts from
-        // scratch anyway.
+        // A download can take half an hour, so it can be cancelled. That wastes nothing, because no
+        // attempt resumes a partial download.
         let fetched = cancel.run_until_cancelled(fetched).await;
         let fetched = fetched.unwrap_or_else(|| Err(Failure::cancelled()))?;
         let binary_path = match archive_digest {
@@ -108,8 +109,9 @@ impl Executor {
             .await
     }
 
-    /// Returns the database's user if the daemon is root and the database is not. A release must not
-    /// run with more rights than it would have once it is installed.
+    /// Returns the user who must test-run a new binary, or `None` if the daemon's own user will do. If
+    /// the daemon is root and the database is not, this is the database's user: a release must not run
+    /// with more rights than it would have once it is installed.
     async fn other_database_user(&self) -> Option<Owner> {
         /// The overflow user and group, `nobody`.
         const UNPRIVILEGED: u32 = 65_534;
@@ -118,7 +120,7 @@ impl Executor {
         }
         let running = self.process.find_process().await.ok().flatten();
         let running = running.and_then(|identity| proc::owner_and_file_limit(identity.pid));
-        // A database that is down has no known user.
+        // If the database is down, its user is unknown, so the test runs as `nobody`.
         let unprivileged = || Owner {
             user: UNPRIVILEGED,
             group: UNPRIVILEGED,
@@ -128,8 +130,9 @@ impl Executor {
         (owner.user != 0).then_some(owner)
     }
 
-    /// Stores the release repository's root metadata as this host's trust anchor, as soon as the
-    /// Raft log has one. Later log entries can replace it only with a root that it has signed.
+    /// Stores the release repository's root metadata on this host, as soon as the Raft log has any. From
+    /// then on, the host accepts new root metadata from the log only if the stored root's keys have
+    /// signed it.
     pub(super) async fn pin_root(&self) {
         let (repository, _) = self.link.repository();
         if let Some(repository) = &repository
@@ -139,18 +142,19 @@ impl Executor {
         }
     }
 
-    /// Checks the rollback target, and writes it next to the install path while the node serves.
+    /// Checks the binary to roll back to, and writes it next to the install path while the node serves.
     pub(super) async fn stage_rollback(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
         self.check_backup(digest).await?;
-        // The rollback repeats this after the drain if necessary, and reports a failure then.
+        // A failure is ignored here. The rollback calls `prepare` again after the drain, and reports a
+        // failure of that call.
         let _ = self
             .prepare(digest, BinarySource::Backup, EARLY_PREPARE_TIMEOUT)
             .await;
         Ok(EffectOutput::Nothing)
     }
 
-    /// Checks that the rollback target is intact on this host, and fetches it from another member
-    /// if not.
+    /// Checks that this host has an intact copy of the binary to roll back to. If not, fetches the binary
+    /// from another member.
     async fn check_backup(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
         // This host installs release directories behind a symbolic link.
         if self.paths.install.link().is_some() {
@@ -175,7 +179,8 @@ impl Executor {
         }
     }
 
-    /// Saves the current binary for a rollback, and fails if it does not have this digest.
+    /// Saves the current binary for a rollback, unless a backup of it exists. Fails if the current binary
+    /// does not have this digest.
     pub(super) async fn back_up(
         &self,
         digest: &Digest,
@@ -251,6 +256,7 @@ impl Executor {
         self.with_file_lock(operation, time_limit, work).await
     }
 
+    /// Deletes the copy that `prepare` has written next to the install path.
     pub(super) async fn remove_prepared(&self) -> Result<EffectOutput, Failure> {
         let install = self.paths.install.clone();
         let work = move |mut prepared_guard: PreparedGuard| async move {
@@ -277,7 +283,8 @@ impl Executor {
     {
         let locked_work = async {
             let prepared_guard = self.prepared_binary.clone().lock_owned().await;
-            // A spawned task keeps running if this future is dropped.
+            // A spawned task keeps running if this future is dropped. It counts as background work only
+            // if the caller does.
             let is_background = background::is_background_task();
             tokio::spawn(background::scope(is_background, work(prepared_guard))).await
         };
@@ -288,15 +295,16 @@ impl Executor {
         }
     }
 
-    /// Renames the prepared binary over the install path. If `locked` is set, it is installed
-    /// without execute permission, so that the process manager cannot start it yet.
+    /// Renames the prepared binary over the install path. The binary is installed without execute
+    /// permission if `locked` is set, or if data must be copied or restored before it starts. The process
+    /// manager then cannot start it too early.
     ///
     /// `not_after_ms` is the expiry of the restart permit, the leader's time-limited permission to
     /// restart this node. It is `None` for a revert, which abandons the update, reinstalls the old
     /// binary and needs no permit.
     ///
-    /// A file that `prepare` verified is not hashed again, because the permit is short and a binary
-    /// can be large.
+    /// A file that `prepare` has verified is not hashed again, because the permit could expire while a
+    /// large binary is hashed.
     pub(super) async fn swap(
         &self,
         digest: &Digest,
@@ -306,8 +314,9 @@ impl Executor {
         let install = &self.paths.install;
         let mut prepared_guard = self.prepared_binary.lock().await;
         if prepared_guard.as_ref().map(Prepared::digest) != Some(*digest) {
-            // A previous daemon process prepared the file for a revert. A revert needs no permit,
-            // so there is time to hash it.
+            // This daemon process has not prepared the file. That happens if the daemon was restarted
+            // during a revert, so the previous process may have prepared or even installed the file. A
+            // revert has no permit that could expire, so there is time to hash both files.
             let installed = is_durably_installed(install, digest);
             if installed.await.map_err(binary_failure)? {
                 return Ok(EffectOutput::Nothing);
@@ -325,7 +334,7 @@ impl Executor {
                 ),
             ));
         };
-        // The binary must not start either while its data has yet to be copied or restored.
+        // `has_permit` tells `awaits_data` whether this is a revert, which keeps the current data.
         let has_permit = not_after_ms.is_some();
         let awaits_data = self.awaits_data(*digest, has_permit).await;
         prepared_file

@@ -1,8 +1,8 @@
 //! Runs the hooks and checks that are defined in this host's configuration file.
 //!
-//! Hooks are commands that run when the node is drained or returns to rotation, when a database
-//! backup must be restored, or when a plan names them. Checks decide whether a new release works on
-//! this host. The file is read again for each use.
+//! A *hook* is an operator's command that runs at a fixed point of an update, for example after the
+//! drain. A *named hook* runs only in a plan that requests it with `roll --hook NAME`. A *check* is an
+//! operator's test of whether a new release works on this host. The file is read again for each use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -39,7 +39,7 @@ pub struct Hooks {
     /// Runs after the node is drained and before its database stops. If it fails, the node returns
     /// to rotation unchanged.
     pub after_drain: Vec<String>,
-    /// Stops the database instead of a signal, with `manager = "command"`.
+    /// If `manager = "command"` is configured, this command stops the database, and no signal is sent.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub stop: Vec<String>,
     /// Runs after a start and before the node returns to rotation, and is repeated until it succeeds.
@@ -88,8 +88,8 @@ pub struct HookRunner {
     check_failure: Mutex<Option<HostProblem>>,
     /// When and why the `after_undrain` hook last failed, until it succeeds.
     undrain_failure: Mutex<Option<(Instant, HostProblem)>>,
-    /// Whether the plan's `after` hooks have succeeded. The checks run repeatedly, and the hooks
-    /// must not run with them each time.
+    /// Whether the `after` commands of the plan's named hooks have succeeded in this update.
+    /// `Executor::check` is called repeatedly, and must not run those commands each time.
     after_hooks_done: Mutex<bool>,
     /// Serializes the `after_drain` and `after_undrain` hooks, so that they run in order.
     hook_lock: tokio::sync::Mutex<()>,
@@ -143,8 +143,8 @@ impl HookRunner {
         })
     }
 
-    /// Runs the `after_drain` hook. Also cancels any pending retry of `after_undrain`, and resets
-    /// the plan's `after` hooks.
+    /// Runs the `after_drain` hook. The node has just left rotation, so any pending retry of
+    /// `after_undrain` is cancelled, and the `after` commands of the named hooks become due again.
     pub(crate) async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
         let _guard = self.hook_lock.lock().await;
         *self.undrain_failure.locked() = None;
@@ -181,7 +181,9 @@ impl HookRunner {
         Err(Failure::new(FailureKind::Permanent, why))
     }
 
-    /// Restores a database backup with the restore hook, which inherits `lock`.
+    /// Restores a database backup with the restore hook. The hook shares `lock`, which guards all work on
+    /// the database. If this daemon dies, the next one therefore finds the hook and kills it before
+    /// acting.
     pub(crate) async fn restore(
         &self,
         restore: &Restore,
@@ -204,8 +206,8 @@ impl HookRunner {
         Ok(())
     }
 
-    /// Checks that the plan's named hooks are defined, before the node is changed. Also resets the
-    /// `after` hooks for the new update.
+    /// Checks that the plan's named hooks are defined, before the node is changed. Also makes their
+    /// `after` commands due again for the new update.
     pub(crate) async fn require_named(&self, names: &[HookName]) -> Result<(), Failure> {
         *self.after_hooks_done.locked() = false;
         self.resolve_named(names).await.map(drop)
@@ -252,13 +254,14 @@ impl HookRunner {
         resolved.collect()
     }
 
-    /// Runs the `after_undrain` hook. A failure never keeps the node out of rotation, but no other
-    /// node is updated until a retry succeeds.
+    /// Runs the `after_undrain` hook. A failure never keeps the node out of rotation. But `run_checks`
+    /// fails until a retry succeeds, so no other node is updated meanwhile.
     pub(crate) async fn on_undrained(&self) {
         let _guard = self.hook_lock.lock().await;
         self.run_after_undrain().await;
     }
 
+    /// Runs the `after_undrain` hook, and records or clears its failure. The caller holds `hook_lock`.
     async fn run_after_undrain(&self) {
         let result = self
             .run_hook(|hooks| hooks.after_undrain, UNDRAIN_HOOK_TIMEOUT)
@@ -295,8 +298,9 @@ impl HookRunner {
         }
     }
 
-    /// Runs the configured checks and returns the first failure. A failed `after_undrain` hook
-    /// counts as a transient failure.
+    /// Runs the configured checks and returns the first failure. Only a check that has failed is a
+    /// permanent failure. An inconclusive check, an unreadable configuration and a failed `after_undrain`
+    /// hook are transient, because a retry may succeed.
     async fn run_checks(&self, time_limit: Millis) -> Result<(), (FailureKind, HostProblem)> {
         if let Some((_, why)) = self.undrain_failure.locked().clone() {
             return Err((FailureKind::Transient, why));
@@ -330,7 +334,8 @@ impl HookRunner {
 }
 
 impl Executor {
-    /// Runs the plan's `after` hooks once, and then this host's checks of the new release.
+    /// Runs the `after` commands of the plan's named `hooks`, unless they have already succeeded. Then
+    /// runs this host's checks of the new release.
     pub(super) async fn check(
         &self,
         hooks: &[HookName],

@@ -1,6 +1,8 @@
-//! Unpacks releases that consist of several files, and checks that an earlier one is still
-//! available for a rollback. On a host that sets `database.release_link`, the whole archive is
-//! unpacked and installed as a directory behind that symbolic link.
+//! Unpacks releases that consist of several files, and checks that an earlier one is still available for
+//! a rollback.
+//!
+//! On a host that sets `database.release_link`, each release has its own *release directory*, and that
+//! symbolic link points to the installed one. Any other host installs only the binary.
 
 use std::fs;
 use std::path::PathBuf;
@@ -19,8 +21,13 @@ use super::failures::binary_failure;
 pub const SINGLE_BINARY_RELEASE: &str = "the host sets `database.release_link`, but this release is a single binary; roll an archive of the release directory";
 
 impl Executor {
-    /// Returns the digest of the archive to unpack, or `None` if this host installs only the
-    /// binary. An error explains why the release cannot be installed on this host.
+    /// Returns the digest of the archive to unpack, or `None` if only a binary will be installed. `url`
+    /// names the release's file and, for an archive, its digest. Fails if:
+    ///
+    /// - The new release is a single binary, but the installed one has other files, which would then be
+    ///   missing.
+    /// - The release is signed, but its signature is for another archive.
+    /// - The database's working directory is in the release directory, which an update exchanges.
     pub(super) async fn archive_to_unpack(
         &self,
         url: &str,
@@ -71,7 +78,8 @@ impl Executor {
         unpacked.await.map_err(binary_failure)
     }
 
-    /// If the host installs releases behind a symbolic link, stores a single binary as a release.
+    /// Gives a single binary a release directory of its own, so that the symbolic link can point to it.
+    /// Does nothing on a host without `database.release_link`.
     pub(super) async fn store_binary(
         &self,
         binary: PathBuf,
@@ -82,8 +90,8 @@ impl Executor {
         stored.await.map_err(binary_failure)
     }
 
-    /// Checks that the rollback target's release directory exists and that its binary is intact.
-    /// The multi-file counterpart of `check_backup`.
+    /// Checks that the release to roll back to still has its release directory, and that the binary in it
+    /// is intact.
     pub(super) async fn check_unpacked(
         &self,
         binary_digest: &Digest,

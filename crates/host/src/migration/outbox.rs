@@ -1,4 +1,5 @@
-//! Moves the unreported findings in a `state.json` of releases up to 0.7.0 into `records.outbox`.
+//! Migrates `state.json`, in which the host stores the state of its data checks, from the format of
+//! aegis-updates 0.7.0 and earlier. The migration moves unreported findings into `records.outbox`.
 //!
 //! A *finding* is a result of the data checks, such as records that a crash has lost. Those
 //! releases queued findings in one list for each check. The daemon now reports only from a single
@@ -6,11 +7,12 @@
 
 use serde_json::Value;
 
-/// The old lists, as `(owner, list)`. Each moves from `records.OWNER.LIST` to
-/// `records.outbox.LIST`.
+/// The old lists, as `(owner, list)`, where the owner is the check that kept the list. Each moves from
+/// `records.OWNER.LIST` to `records.outbox.LIST`.
 const LISTS: [(&str, &str); 2] = [("crash_watch", "findings"), ("replacement", "overwritten")];
 
-/// Converts the content of `state.json`, and returns whether it had any such finding.
+/// Moves the findings from the old lists of `file`, the parsed `state.json`, into its outbox. Returns
+/// whether there were any.
 pub(super) fn collect_unreported(file: &mut Value) -> bool {
     let Some(records) = file.get_mut("records") else {
         return false;

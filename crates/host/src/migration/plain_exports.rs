@@ -1,13 +1,15 @@
 //! Encrypts the *exports*, the files that carry the database's secrets across a restart. Releases
 //! up to 0.7.0 wrote them in plain text.
 //!
-//! The daemon converts them when it starts. Each file is replaced in one atomic write, after its
-//! key is durable. The readers still accept both forms through `StoredExport`, for three reasons:
+//! The daemon encrypts them when it starts. Each file is replaced in one atomic write, after the
+//! encryption key is safely on disk. Code that reads an export still accepts both forms, through
+//! `StoredExport`, for three reasons:
 //!
-//! - A full disk can prevent the conversion, and must not also block the import of the secrets.
-//! - The *stop unit*, a systemd unit that exports at a shutdown, can run before the upgraded
-//!   daemon.
-//! - An earlier release's stop unit can write its file after that daemon has started.
+//! - A full disk can prevent the encryption, and must not also block the import of the secrets.
+//! - The *stop unit*, a systemd unit that exports the secrets when the host shuts down, reads these files
+//!   too. After an upgrade of aegis-updates, it can run before the new daemon has encrypted them.
+//! - A stop unit that still runs the earlier release can write a plain file after the new daemon has
+//!   started.
 
 use std::path::Path;
 
@@ -20,7 +22,7 @@ use crate::protection::secrets::carried::{self, Carried};
 use crate::protection::secrets::encryption::{Encrypted, ExportKey};
 use crate::protection::secrets::stop_export::{self, Stopped};
 
-/// An export in the form of any release.
+/// An export as it is stored, either encrypted or plain. `Carried` is the content of the daemon's export.
 #[derive(Deserialize)]
 #[serde(untagged)]
 pub(crate) enum StoredExport<T = Carried> {
@@ -39,7 +41,8 @@ impl<T: DeserializeOwned> StoredExport<T> {
 }
 
 impl StoredExport<Carried> {
-    /// Returns the current form, as `Carried::encrypt` does. Only a plain export needs a key. Blocking.
+    /// Returns the export in encrypted form, and uses `key` only if it is still plain. Returns `None` for
+    /// a plain export that holds nothing. Blocking.
     pub(crate) fn into_encrypted(self, key: &ExportKey) -> Result<Option<Encrypted>, DataError> {
         match self {
             Self::Encrypted(export) => Ok(Some(export)),
@@ -48,20 +51,22 @@ impl StoredExport<Carried> {
     }
 }
 
-/// Encrypts each plain export, and deletes what an interrupted write has left. Blocking.
+/// Encrypts each plain export in the directory `data_checks`, and deletes the temporary files of
+/// interrupted writes. `executor_lock` is the lock file that a running daemon holds. Blocking.
 pub(super) fn encrypt_all(
     data_checks: &Path,
     executor_lock: &Path,
     key: &ExportKey,
 ) -> Result<(), DataError> {
-    // The daemon's export, the stop unit's export, and the old values of secrets that were set
-    // again.
+    // The daemon's export, the stop unit's export, and the file of replaced secrets. That file keeps, for
+    // an operator, the exported value of each secret that an application set again before the import.
     let paths = [carried::FILE, stop_export::FILE, carried::REPLACED_FILE]
         .map(|name| carried::with_unfinished(data_checks.join(name)));
     if !paths.iter().flatten().any(|path| path.exists()) {
         return Ok(());
     }
-    // A running daemon of an earlier release could not read the result.
+    // Fail if another daemon is running. It may be an earlier release, which cannot read encrypted
+    // exports.
     let _daemon = ExecutorLock::try_acquire(executor_lock)
         .map_err(|why| DataError::failed(why.to_string()))?;
     let _stop_unit = stop_export::lock_in(data_checks)?;
@@ -69,7 +74,7 @@ pub(super) fn encrypt_all(
         files::remove_durably(unfinished)?;
     }
     let [carried_file, stopped_file, replaced_file] = paths.map(|[path, _]| path);
-    // A damaged file stays as it is, and its reader reports it.
+    // A damaged file stays as it is. The code that later reads it reports the damage.
     if let Ok(Some(StoredExport::Plain(content))) = json_file::read::<StoredExport>(&carried_file) {
         json_file::write(&carried_file, &key.encrypt(&content)?)?;
     }
@@ -82,8 +87,8 @@ pub(super) fn encrypt_all(
         };
         json_file::write(&stopped_file, &encrypted)?;
     }
-    // An operator may have edited this file, so any other content counts as plain text. Adding no
-    // values rewrites it encrypted.
+    // An operator may have edited the file of replaced secrets, so any content that is not encrypted
+    // counts as plain text. `add_replaced` always writes the file encrypted, even if it adds no value.
     if json_file::read::<Encrypted>(&replaced_file).is_err() {
         carried::add_replaced(&replaced_file, key, Vec::new())?;
     }

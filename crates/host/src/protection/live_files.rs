@@ -1,17 +1,18 @@
-//! Reads the metadata of the database's files directly from the daemon.
+//! Lets the daemon itself read the metadata of the database's files.
 //!
-//! Other work on those files goes through a privileged helper process. This saves starting one for
-//! frequent checks, such as whether the file that holds the secrets has changed.
+//! All other work on those files goes through a privileged helper process. Reading directly avoids
+//! starting a helper for each frequent check, such as whether the file that holds the secrets has
+//! changed.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-/// Returns a function that reads the metadata of a path relative to `data_dir`, or returns `None`
-/// if that file is missing. Fails if the directory is unreadable or empty.
+/// Returns an *inspector*: a function that takes a path relative to `data_dir`, and returns its metadata,
+/// or `None` if the file is missing. Returns an error instead if `data_dir` is unreadable or empty.
 ///
-/// The function fails at a symbolic link in any component. The database's user controls those
-/// links, so only that user may follow them.
+/// The inspector fails if any component of the path is a symbolic link. The database's user can create
+/// such links, and must not be able to direct the privileged daemon to files outside the directory.
 pub(super) fn inspector(
     data_dir: &Path,
 ) -> io::Result<impl Fn(&Path) -> io::Result<Option<fs::Metadata>>> {

@@ -1,19 +1,30 @@
 //! The host's side of the data checks, which protect the database's data during a restart. See
 //! `docs/data-safety.md`.
 //!
-//! The `node` crate's `data::procedure` makes every decision, and a `Session` gives it the facts and
-//! operations of this host for one step. A `Protector` runs those steps, and consists of these parts:
+//! A restart has four *steps*, each a `DataEffect`:
+//!
+//! 1. `Rehearse` tries the new binary on a copy of the data, while the node still serves.
+//! 2. `Protect` shuts clients out (the *fence*), counts the records and decides what to restore.
+//! 3. `Compare` counts the records after the start, and compares the two counts.
+//! 4. `Replay` delivers the writes that peers have replicated meanwhile, and lets clients in.
+//!
+//! Records are counted by *model*, a kind of data such as SQL. A *whole copy* is the copy of the entire
+//! data directory that `roll --back-up-data` makes, and that a rollback restores.
+//!
+//! The `node` crate's `data::procedure` makes every decision, and keeps what it knows in `state.records`.
+//! A `Session` gives it the facts and operations of this host for one step. A `Protector` runs the steps,
+//! and consists of these parts:
 //!
 //! | Part | Owns | Uses |
 //! |---|---|---|
-//! | `StateFile` | The stored state, and the lock that keeps steps apart | |
-//! | `Secrets` | The export of what a restart forgets | `StateFile` |
-//! | `StartSettings` | The edit with which a plan starts the database | `StateFile` |
+//! | `StateFile` | The stored state, and the lock that lets only one step run at a time | |
+//! | `Secrets` | The export of the secrets, which Aegis forgets at a restart | `StateFile` |
+//! | `StartSettings` | An operator's change of the database's settings, which a plan applies | `StateFile` |
 //! | `Standby` | The record of replicated writes that may have been missed | `StateFile` |
-//! | `FenceControl` | The period in which clients are shut out | `StateFile`, `Standby` |
+//! | `FenceControl` | The fence | `StateFile`, `Standby` |
 //!
-//! Between steps, a `RunMonitor` follows the database's runs. `preview` and `catalog` serve an
-//! operator's requests.
+//! Between steps, a `RunMonitor` follows the starts and exits of the database. `preview` and `catalog`
+//! serve an operator's requests.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in `crate::helper`, which
 //! `launcher` starts.
@@ -98,6 +109,7 @@ pub async fn stored_losses(helper: &launcher::Helper) -> Vec<LostData> {
 
 /// Runs the data checks of one host.
 pub struct Protector {
+    /// What all parts need from this host, such as the database's adapter and the root helper.
     pub site: Arc<Site>,
     pub secrets: Secrets,
     pub settings: StartSettings,
@@ -110,16 +122,18 @@ pub struct Protector {
     copy_upkeep: CopyUpkeep,
     graph_count: GraphCount,
     files_at_exit: FilesAtExit,
-    /// How the last run ended, according to the ledger.
+    /// How the database's last process ended, according to the ledger.
     last_exit: Mutex<LastExit>,
-    /// The last result of `Host::is_failing`. True until the driver has run.
+    /// The node is unhealthy or awaits its rollback. Assumed until the driver first calls `note_failing`.
     is_failing: AtomicBool,
-    /// The ledger has an unacknowledged loss of replicated writes. True until the driver has run.
+    /// The ledger has a loss of replicated writes that no operator has acknowledged. Assumed until the
+    /// driver first calls `note_losses`.
     has_lost_writes: AtomicBool,
 }
 
 impl Protector {
-    /// `stop_unit` is set if the secrets may be exported when systemd stops the database.
+    /// `stop_unit` is the systemd unit that exports the secrets when systemd stops the database. It is
+    /// `None` if this host makes no such export.
     pub fn new(site: Site, stop_unit: Option<StopUnit>) -> Self {
         let site = Arc::new(site);
         let state_file = Arc::new(StateFile::new(site.clone()));
@@ -147,6 +161,7 @@ impl Protector {
         self.is_failing.store(is_failing, Ordering::Relaxed);
     }
 
+    /// Takes `has_lost_writes` and `last_exit` from the ledger.
     pub(crate) fn note_losses(&self, ledger: &Ledger) {
         let mut losses = ledger.unacknowledged_losses();
         let has_lost = losses.any(|it| it.model == REPLICATED_WRITES);
@@ -159,6 +174,7 @@ impl Protector {
         !self.standby.pending_losses().is_empty() || self.has_lost_writes.load(Ordering::Relaxed)
     }
 
+    /// Returns whether a plan is active and concerns this node, according to the local replica.
     fn plan_activity(&self) -> PlanActivity {
         let Some(applied) = self.site.link.applied() else {
             return PlanActivity::Unknown;
@@ -170,7 +186,8 @@ impl Protector {
         self.is_failing.load(Ordering::Relaxed)
     }
 
-    /// Runs one step of the data checks, and logs its notes for the operator.
+    /// Runs one step of the data checks, and logs its notes for the operator. `work` is the update or
+    /// rollback to which the step belongs.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn run(
         &self,
@@ -186,6 +203,8 @@ impl Protector {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         session.is_rehearsal = matches!(effect, DataEffect::Rehearse(_));
         session.is_comparison = *effect == DataEffect::Compare;
+        // A comparison may be started early, to list the files in advance. It must not count the records
+        // early too, so the count waits for the length of that lead.
         if session.is_comparison
             && let Some(lead) = work.and_then(Work::comparison_lead)
         {
@@ -194,6 +213,9 @@ impl Protector {
         let intent = work.map(|it| &it.intent);
         let mut settings_notes = Vec::new();
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect {
+            // No count would reveal a loss in the rollback of a node without data checks, so its whole
+            // copy must be usable. An update instead records the settings with which the new binary will
+            // start.
             if task.is_rollback && !session.state.records.is_checked() {
                 let usable = session.check_whole_copy_is_usable(task.target).await;
                 usable.map_err(Objection::Failed)?;
@@ -219,6 +241,8 @@ impl Protector {
                 prepared.findings.extend(long_wait);
                 let is_timing_valid = session.observations.is_timing_valid;
                 let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, is_timing_valid);
+                // If the data checks apply to this node, also try any changed settings. Warn about an
+                // untested Aegis version, and about the directory in which the copies are stored.
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
                     settings_notes
@@ -233,6 +257,8 @@ impl Protector {
                         outcome.notes.extend(notes.iter().map(NodeFinding::notice));
                     }
                 }
+                // Warn if the drain will send clients to another node, where their writes would stay
+                // behind.
                 if self.site.strands_writes().await {
                     outcome.notes.push(NodeFinding::strands_writes());
                 }
@@ -240,6 +266,7 @@ impl Protector {
             }
             DataEffect::Protect(task) => {
                 *self.last_rehearsal.restart_began.locked() = Some(Instant::now());
+                // Only the first attempt of a restart records when clients began to wait.
                 if session.state.restart_coverage.is_none() {
                     session.state.held_since = fence::boot_time();
                 }
@@ -248,16 +275,19 @@ impl Protector {
                 DataOutcome {
                     protection: Protection {
                         comparison_due: prepared.is_checked,
-                        // Otherwise the start lock alone keeps the database down.
+                        // If the process manager cannot leave the database stopped, only the binary's
+                        // missing execute permission keeps it down while files are copied or restored.
                         stays_down: prepared.is_checked
                             && self.site.process.check_can_stay_stopped().await.is_ok(),
                         holds_writes: session.state.restart_coverage.is_some(),
+                        // Whether a failed start may be tried again without the firewall rules.
                         may_step_aside: session.state.records.may_step_aside(),
                     },
                     ..DataOutcome::from_findings(&prepared.findings)
                 }
             }
             DataEffect::Compare => {
+                // If this restart has created the database's first user, the count needs that login.
                 session.adopt_first_administrator().await;
                 let has_started = session.state.records.has_started();
                 let copy = session.state.records.restart_copy().cloned();
@@ -265,6 +295,7 @@ impl Protector {
                 session.record_restart_time().await;
                 let is_vault_loss =
                     |it: &Finding| matches!(it, Finding::Lost(it) if it.model == VAULT_MODEL);
+                // Save the names of the lost secrets for the operator.
                 if findings.iter().any(is_vault_loss) {
                     Box::pin(secrets::names::record_lost(&self.site)).await;
                 }
@@ -275,18 +306,22 @@ impl Protector {
                         Finding::NotCompared(_) | Finding::UnsavedExit | Finding::InMemory
                     )
                 });
+                // Report the data as checked only if the database was restarted and its counts were
+                // compared.
                 if has_started && !is_skipped && session.state.records.last_reading().is_some() {
                     outcome.notes.push(NodeFinding::checked());
                 }
                 if let Some(copy) = copy {
                     outcome.notes.extend(session.describe_copy(copy).await);
                 }
+                // Tell the operator which files a restore has deleted.
                 let removed = session.take_removed().await;
                 outcome.notes.extend(removed.map(NodeFinding::notice));
                 outcome
             }
             DataEffect::Replay => {
                 let replay = async {
+                    // The ledger has the losses from `Compare` by now, so the records can forget them.
                     procedure::confirm_reported(&mut session).await?;
                     self.fence.replay(&mut session.state).await
                 };
@@ -303,20 +338,25 @@ impl Protector {
         Ok(outcome)
     }
 
+    /// Returns the estimated times of this node's restart and rollback.
     pub(crate) fn forecasts(&self) -> Forecasts {
         let state = self.state_file.published();
         state.map(|it| it.forecasts).unwrap_or_default()
     }
 
+    /// Returns the state of the data checks that this host reports to the cluster.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) fn status(&self) -> DataStatus {
-        // This is read first, so that the state has the result of that check.
+        // A background check tests which binaries can read the data, and stores its result in the state.
+        // Read the list of examined binaries first, so that the state has the result for each of them.
         let examined = self.probed_binaries.examined();
         let state = self.state_file.published();
         let mut status = state.map(|it| it.records.status()).unwrap_or_default();
         status.examined_binaries = examined.filter(|_| self.site.adapter.surveys_files());
         status.pending_losses.extend(self.standby.pending_losses());
-        // A plan's watch clears the gaps in the records, so any that they have are the newer ones.
+        // Table gaps show which tables lack replicated writes. The records hold those found outside a
+        // plan, and `Standby` those found during one. A plan clears the gaps in the records, so any there
+        // are the newer ones. Gaps are shown only until an operator acknowledges the loss.
         if status.table_gaps.is_empty() {
             status.table_gaps = self.standby.table_gaps.locked().clone();
         }
@@ -341,21 +381,23 @@ impl Protector {
         status
     }
 
-    /// Whether this binary must be installed without execute permission (the start lock), because
-    /// files have to be copied or restored first. If that is unknown, it must.
+    /// Whether this binary must be installed without execute permission, because files have to be copied
+    /// or restored before it starts. Returns true if the state cannot be read.
     pub(crate) async fn delays_start_of(&self, binary: Digest) -> bool {
         let state = state::State::load(&self.site.helper).await;
         state.map_or(true, |it| it.records.delays_start_of(binary))
     }
 
-    /// Copies and restores data while the database is down. `copy` is the copy that `--back-up-data`
-    /// requests, and `is_rollback` restores such a copy of this binary. Safe to repeat.
+    /// Copies and restores data while the database is down, before `binary` starts. If `copy` is set,
+    /// this makes a whole copy. If `is_rollback` is set instead, the binary's whole copy, if any, is
+    /// restored. Safe to repeat.
     pub(crate) async fn before_start(
         &self,
         binary: Digest,
         copy: Option<&DataCopy>,
         is_rollback: bool,
     ) -> Result<(), Failure> {
+        // The unit's stop command may have been let through the fence. Close that opening.
         self.fence.end_admission().await;
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         let Some(copy) = copy else {
@@ -375,7 +417,8 @@ impl Protector {
         Ok(prepared.map_err(|_| Objection::Failed(DataError::failed(why)))??)
     }
 
-    /// Checks that a `--back-up-data` copy fits, and also the files that its restore would replace.
+    /// Checks that the disk has room for two copies of the data: the whole copy, and the files that its
+    /// restore would replace.
     pub(crate) async fn check_whole_copy(&self) -> Result<(), Failure> {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         session
@@ -387,7 +430,8 @@ impl Protector {
         checked.map_err(|why| Objection::Failed(why).into())
     }
 
-    /// Whether such a copy must be restored before this binary starts. If that is unknown, it must.
+    /// Whether this binary has a whole copy, which a rollback must restore before the binary starts.
+    /// Returns true if the copies cannot be listed.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn has_whole_copy(&self, binary: Digest) -> bool {
         let copy = async {
@@ -398,6 +442,7 @@ impl Protector {
         self.site.data_dir.is_some() && !matches!(copy.await, Ok(None))
     }
 
+    /// Deletes the whole copies that no rollback can use while the binary `good` is running.
     pub(crate) async fn retire_whole_copies(&self, good: Digest) -> Result<(), Failure> {
         if self.site.data_dir.is_none() {
             return Ok(());
@@ -412,20 +457,22 @@ impl Protector {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         let abandoned = procedure::abandon(&mut session).await;
         abandoned.map_err(Objection::Failed)?;
-        // The backup may replace the files that show which secrets the process held.
+        // Record the process's exit now. The vault's files show whether that process held secrets, and
+        // the backup may replace them.
         if let Err(why) = Box::pin(procedure::catch_up(&mut session, true)).await {
             tracing::warn!(%why, "cannot record the database's exit before the restore");
         }
         Ok(())
     }
 
-    /// Called every second. Deletes the copies and the undelivered statements that have expired.
+    /// Deletes the expired copies, and the expired SQL statements that a replay could not deliver. Called
+    /// every second.
     pub(crate) async fn maintain(&self) {
         self.copy_upkeep.run_pass(self).await;
     }
 }
 
-/// The newest real Aegis that the tests run. No check depends on it.
+/// The newest real Aegis that the tests run. A newer version only gets a warning.
 const NEWEST_TESTED_AEGIS: &str = "0.3.0";
 
 fn untested_note(version: &str) -> Option<String> {

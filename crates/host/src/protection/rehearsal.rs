@@ -4,8 +4,10 @@
 //! consists of counts of the live database and of *trials*, which run binaries on the copy. The
 //! *target* is the binary that the plan will start.
 //!
-//! The `node` crate's `procedure::rehearse` judges the data. This module adds whether the target
-//! accepts the daemon's login, and how long the restart will take (`forecast`).
+//! The `node` crate's `procedure::rehearse` judges the data. This module adds whether the target accepts
+//! the daemon's login, and a *forecast* of how long the restart will take.
+//!
+//! Records are counted by *model*, a kind of data. One model is the *vault*, which holds Aegis's secrets.
 
 mod forecast;
 mod vault_size;
@@ -37,8 +39,8 @@ pub struct LastRehearsal {
 }
 
 impl LastRehearsal {
-    /// Returns a text such as "passed for binary …" for the health samples. Returns `None` if there
-    /// was no rehearsal, or if the last one was that of a rollback.
+    /// Returns a text such as "passed for binary …" for the health samples. Returns `None` if there was
+    /// no rehearsal, or if the last one rehearsed a rollback.
     pub(crate) fn result(&self) -> Option<String> {
         self.result.locked().clone()
     }
@@ -59,14 +61,15 @@ pub(super) struct Observations {
     /// How long it took to convert data for an older binary and to try the result. The real restart
     /// repeats both while clients wait.
     pub conversion: Duration,
-    /// The parts of the target's restart, as a trial has timed them.
+    /// How long each part of the target's restart, such as the stop and the start, took in a trial.
     times: Option<RestartTimes>,
     /// The target has refused the daemon's login in a trial.
     refuses_login: bool,
     rehearsal_time: Duration,
+    /// How busy the machine was during the rehearsal. Other work makes the measured times too long.
     load: MachineLoad,
-    /// The restart is so slow that clients' requests will fail, even without the delay that other work
-    /// on the machine may have caused. Only then may the forecast pause the plan.
+    /// The forecast shows that the restart will outlast the time for which clients can wait, even after
+    /// the delay from `load` is deducted. A slow forecast may pause the plan only if this is true.
     pub is_timing_valid: bool,
 }
 
@@ -74,7 +77,8 @@ impl Observations {
     /// Records a count of the live database.
     pub(crate) fn add_count(&mut self, reading: &Reading, took: Duration) {
         self.live_count_time.get_or_insert(took);
-        // The vault has a single item, which is named after the model.
+        // A count is looked up by model and table. The vault has no tables, so the model's name serves as
+        // both.
         self.secrets = reading.count(VAULT_MODEL, VAULT_MODEL).unwrap_or(0);
     }
 
@@ -121,7 +125,8 @@ impl Session<'_> {
         });
         self.observations.rehearsal_time = began.elapsed();
 
-        // The records have the target's `survivors` only if a trial has run it.
+        // `survivors` returns the models that the target kept in its trial, although a restart is assumed
+        // to lose them. It returns `None` if no trial has run the target.
         let has_target_run = self.state.records.survivors(task.target).is_some();
         match &result {
             Ok(_) if has_target_run => last.set_result(task, "passed"),
@@ -163,6 +168,8 @@ impl Session<'_> {
             Finding::WillCarry(export) => Some(export.secrets),
             _ => None,
         });
+        // No import is needed if the target kept the vault in its trial, or if the operator has accepted
+        // the loss of the secrets.
         let target_keeps_vault = records
             .survivors(task.target)
             .is_some_and(|kept_models| kept_models.contains(VAULT_MODEL));

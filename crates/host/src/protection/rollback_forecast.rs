@@ -11,28 +11,32 @@ use aegis_updates_model::data::reasons::Finding;
 use aegis_updates_model::data::timing::RestartTimes;
 use serde::{Deserialize, Serialize};
 
+/// The measured times from which the duration of a rollback is estimated.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct RollbackForecast {
     /// How long the last rehearsal took.
     rehearsal: Option<Duration>,
-    /// How long the last restart took. Until it has run, this is the rehearsal's forecast of it.
+    /// How long the last restart took. Between a rehearsal and its restart, this is the time that the
+    /// rehearsal has predicted.
     restart: Option<Duration>,
     /// How much longer each phase takes in a rollback.
     surplus: Duration,
 }
 
 impl RollbackForecast {
+    /// Returns the estimated time of a rollback's rehearsal, or `None` before the first rehearsal.
     pub(super) fn rehearsal_ms(&self) -> Option<u64> {
         Some((self.rehearsal? + self.surplus).as_millis() as u64)
     }
 
+    /// Returns the estimated time of a rollback's restart, or `None` if no restart has been timed.
     pub(super) fn restart_ms(&self) -> Option<u64> {
         Some((self.restart? + self.surplus).as_millis() as u64)
     }
 
-    /// Records a rehearsal that `took` this long, and its forecast of the `restart`. The times of a
-    /// rollback's own rehearsal already include the surplus.
+    /// Records a rehearsal that `took` this long, and the time that it predicts for the `restart`. If it
+    /// rehearsed a rollback, both times already include the surplus, so the surplus is set to zero.
     pub(super) fn add_rehearsal(&mut self, took: Duration, restart: Duration, is_rollback: bool) {
         self.rehearsal = Some(took);
         self.restart = Some(restart);
@@ -41,9 +45,10 @@ impl RollbackForecast {
         }
     }
 
-    /// Computes the surplus from the findings and the `times` of a rehearsal. Only the rehearsal of
-    /// an update times the old binary (`Finding::RollbackRestart`), so any other leaves the surplus
-    /// as it is.
+    /// Computes the surplus from a rehearsal's `findings` (its results) and `times` (the parts of the
+    /// update's restart, as it has timed them). The surplus changes only if the rehearsal has also timed
+    /// a restart into the old binary (`Finding::RollbackRestart`), which only the rehearsal of an update
+    /// does.
     pub(super) fn add_findings(&mut self, findings: &[Finding], times: &RestartTimes) {
         let is_conversion = |it: &Finding| matches!(it, Finding::RollbackConverts { .. });
         let converts = findings.iter().any(is_conversion);
@@ -54,8 +59,8 @@ impl RollbackForecast {
         }
     }
 
-    /// Replaces the forecast of the restart with its real time, which includes the process
-    /// manager's.
+    /// Replaces the predicted time of the restart with its real time. Unlike the prediction, that
+    /// includes the time spent in the process manager.
     pub(super) const fn add_restart(&mut self, took: Duration) {
         self.restart = Some(took);
     }

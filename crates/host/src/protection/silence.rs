@@ -1,8 +1,11 @@
-//! Remembers for how long an Aegis server has not responded, so that each step of its rollback need not
-//! wait to find that out again.
+//! Remembers for how long an Aegis server has not responded. Without this, each step in the rollback of a
+//! hung server would wait for its own timeout.
 //!
-//! A health probe gives up after two seconds, and an overloaded server may still respond to a count,
-//! which waits longer. A silent server is therefore also sent a count's first request, in the background.
+//! A *silence* is a period in which one process responds to no health probe. It does not prove a hang: a
+//! probe gives up after two seconds, and an overloaded server may still respond to a *count* of its
+//! records, which waits longer. During a silence, the tracker therefore sends the first request of a
+//! count in the background. The server *hangs* if that request also gets no response, and the silence has
+//! lasted for `STALL_MAX`.
 
 use std::sync::Arc;
 
@@ -13,12 +16,14 @@ use aegis_updates_node::hang::Silence;
 use aegis_updates_node::host_machine::HealthProbe;
 use tokio::sync::{Semaphore, watch};
 
-/// With a few hundred megabytes, Aegis stalls for up to 14 s at times. A longer silence is no stall.
+/// The longest silence that may be only a temporary stall. With a few hundred megabytes of data, a
+/// working Aegis sometimes stalls for up to 14 s.
 pub(super) const STALL_MAX: Millis = Millis::seconds(20);
-/// A shorter silence is not worth another request.
+/// How long a silence must last before the background request is sent.
 const COUNT_AFTER: Millis = Millis::seconds(4);
 
 pub(crate) struct SilenceTracker {
+    /// The current silence, or `None` while the server responds.
     tracked: watch::Sender<Option<Tracked>>,
     /// Allows one background request at a time.
     request: Arc<Semaphore>,
@@ -31,6 +36,7 @@ struct Tracked {
 }
 
 impl Tracked {
+    /// Returns the background request's error if the server hangs.
     fn hang(&self) -> Option<DataError> {
         let error = self.unanswered_count.clone();
         error.filter(|_| self.silence.has_lasted(STALL_MAX))
@@ -47,7 +53,8 @@ impl Default for SilenceTracker {
 }
 
 impl SilenceTracker {
-    /// Takes each health probe, and the timeout that it had. Ignores any database but Aegis.
+    /// Begins, extends or ends the silence according to a health probe, and sends the background request
+    /// if that is due. `timeout` is the probe's time limit. Does nothing for any database but Aegis.
     pub(crate) fn record(&self, probe: &HealthProbe, timeout: Millis, adapter: &Arc<Adapter>) {
         if adapter.as_aegis().is_err() {
             return;
@@ -78,11 +85,12 @@ impl SilenceTracker {
         tokio::spawn(async move {
             let error = adapter.probe_count().await.err();
             tracked.send_modify(|tracked| match (tracked.as_mut(), error) {
+                // A new silence has begun since the request was sent, so the result is out of date.
                 (Some(current), _) if current.silence.since_ms != silence.since_ms => {}
                 (Some(current), error @ Some(DataError::NoResponse { .. })) => {
                     current.unanswered_count = error;
                 }
-                // A late response is still a response.
+                // The server has responded, however late, so the silence is over.
                 _ => *tracked = None,
             });
             drop(permit);
@@ -94,7 +102,7 @@ impl SilenceTracker {
         self.tracked.borrow().as_ref().map(|it| it.silence)
     }
 
-    /// Whether a count's first request has just gone without a response.
+    /// Whether the latest background request in the current silence got no response.
     pub(super) fn ignores_counts(&self) -> bool {
         let tracked = self.tracked.borrow();
         tracked
@@ -102,8 +110,7 @@ impl SilenceTracker {
             .is_some_and(|it| it.unanswered_count.is_some())
     }
 
-    /// Waits until the server has responded to nothing for longer than a stall, and returns the error
-    /// with which a count would fail.
+    /// Waits until the server hangs, and returns the error with which a count would fail.
     pub(crate) async fn await_hang(&self) -> DataError {
         let mut changes = self.tracked.subscribe();
         loop {

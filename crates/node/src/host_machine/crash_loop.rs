@@ -1,8 +1,12 @@
 //! Detects a database that keeps crashing and being restarted by its process manager.
 //!
-//! Such a database is up most of the time, so plans would otherwise treat it as healthy. Only
-//! crashes of the running binary count, so that a bad release cannot fail the rollback that replaces
-//! it. Unlike the record in `runs`, this history is volatile, and each verification clears it.
+//! Such a database is up most of the time, so plans would otherwise treat it as healthy. Only crashes of
+//! the running binary count, so that the crashes of a bad release do not make the old binary look
+//! unhealthy after a rollback.
+//!
+//! The history of restarts is part of `Memory`, the host's state that is not stored on disk. It is
+//! cleared when the verification of a planned restart begins, so that earlier crashes do not fail the new
+//! process.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -10,7 +14,8 @@ use aegis_updates_model::base::duration::Millis;
 use super::input::HealthProbe;
 use super::memory::Memory;
 
-/// Two crashes within this time are a crash loop, which ends when the database stays up this long.
+/// Two crashes within this time are a crash loop. The loop ends once the database has stayed up this
+/// long.
 const CRASH_LOOP_WINDOW: Millis = Millis(60_000);
 /// The number of restarts remembered. No rule needs to count more.
 const RESTART_HISTORY_LEN: usize = 3;
@@ -20,6 +25,7 @@ const RESTART_HISTORY_LEN: usize = 3;
 pub struct UnplannedRestart {
     /// When a probe first found the new process.
     pub at_ms: u64,
+    /// The binary that the new process runs, if it is known.
     pub binary: Option<Digest>,
 }
 
@@ -50,6 +56,8 @@ impl Memory {
         probe
     }
 
+    /// Whether the probed binary's last two restarts were within `CRASH_LOOP_WINDOW` of each other, and
+    /// the later one was less than that long ago.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) fn is_crash_looping(&self, probe: &HealthProbe) -> bool {
         match Vec::from_iter(self.restart_times(probe))[..] {

@@ -5,8 +5,13 @@
 //! only a higher generation, and never while an operation of the previous one is running, so that
 //! two generations cannot act at once.
 //!
-//! The leader repeats its safety checks before it grants a permit, so that a host cannot take its
-//! node down on an outdated decision.
+//! A *permit* is the leader's permission for one disruptive step: a drain, a restart or a start. The
+//! leader repeats its safety checks before it grants one, so that a host cannot take its node down on an
+//! outdated decision. A permit is valid only for a short time, its *lease*.
+//!
+//! Work passes its *commit point* just before the host swaps the binary or stops the database. Until then
+//! the work can be *reverted*: the node simply returns to rotation. `AppliedState` is this node's part of
+//! the cluster state, as the local replica has applied it.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
@@ -38,7 +43,8 @@ pub(super) enum PermitStatus {
     },
 }
 
-/// Handles an update of the replicated state.
+/// Brings the ledger up to date with a change of the replicated state. The host numbers its reports, and
+/// `applied.sequence` is the highest number that the cluster has applied.
 pub(super) fn handle_applied_state(context: &mut StepContext, applied: AppliedState) {
     if applied.sequence > context.ledger.reports.sequence {
         discard_stale_work(context, &applied);
@@ -46,6 +52,9 @@ pub(super) fn handle_applied_state(context: &mut StepContext, applied: AppliedSt
     // If the ledger is behind the log, continue from the log's sequence number. The log would
     // reject lower ones.
     context.ledger.reports.sequence = context.ledger.reports.sequence.max(applied.sequence);
+    // A ledger that was restored from an old copy reuses sequence numbers, so the cluster may have
+    // ignored reports of data loss. Find those before the outbox of pending reports is pruned, and send
+    // them again.
     let missed_losses = reports::missed_losses(context, &applied);
     reports::prune_outbox(context, &applied);
     context
@@ -74,8 +83,9 @@ fn update_deadlines(context: &mut StepContext, applied: &AppliedState) {
 /// Discards work from a ledger that was restored from an old copy. The caller detects such a
 /// ledger by the log containing reports that the ledger lacks.
 ///
-/// Work without an open permit has since ended, or never started. Resuming it could restart a
-/// serving database that the leader does not count as unavailable.
+/// If the cluster has no open permit for the ledger's work, that work has ended since the copy was made,
+/// or never began. Resuming it could restart a serving database that the leader does not count as
+/// unavailable.
 fn discard_stale_work(context: &mut StepContext, applied: &AppliedState) {
     let open = |work: &Work| {
         let mut open = applied.open_permits.iter();
@@ -86,8 +96,9 @@ fn discard_stale_work(context: &mut StepContext, applied: &AppliedState) {
     }
 }
 
-/// Makes the newest generation the current work, unless an effect, a restore or work past its
-/// commit point must finish first.
+/// Makes the intent of the newest generation the current work. This waits while an effect is running,
+/// while the host is restoring or undoing something in a recovery of its own, or while `may_supersede`
+/// forbids it.
 pub(super) fn accept_new_generation(context: &mut StepContext) {
     let Some(applied) = newer_applied_state(context) else {
         return;
@@ -107,16 +118,17 @@ pub(super) fn accept_new_generation(context: &mut StepContext) {
         .filter(|intent| intent.generation == applied.generation);
     match intent {
         Some(intent) => context.ledger.work = Some(Work::new(intent, context.now.ms)),
-        // An operator released the node, or the plan no longer needs it. Return it to rotation
-        // without an answer.
+        // The new generation has no intent: an operator has released the node, or the plan no longer
+        // needs it. Return the node to rotation, and report no result, because the leader expects none.
         None if context.ledger.has_unfinished_work() => revert::begin_revert(context, None),
         None => {}
     }
 }
 
-/// Cancels a download, drain wait or rehearsal whose generation is superseded, so that it does not
-/// delay the next one. A host that has lost contact with the quorum also cancels a drain wait, to
-/// return the node to rotation.
+/// Cancels the running effect if a newer generation is waiting for it to end, and if the effect can be
+/// interrupted safely: a download, a wait for the drain, a rehearsal or an overdue data check. A host
+/// that has lost contact with the quorum also cancels a wait for the drain, to return the node to
+/// rotation.
 pub(super) fn cancel_if_superseded(context: &mut StepContext) {
     let Some(in_flight) = &context.ledger.in_flight else {
         return;
@@ -125,7 +137,9 @@ pub(super) fn cancel_if_superseded(context: &mut StepContext) {
         Effect::Stage { .. }
         | Effect::WaitDrained { .. }
         | Effect::Data(DataEffect::Rehearse(_)) => true,
-        // A comparison that never ends would block the rollback for which the leader has failed it.
+        // `Compare` checks the data after a restart. If it outlasts the deadline for verification, the
+        // leader fails the node and orders a rollback. That rollback could never start behind a hung
+        // `Compare`.
         Effect::Data(DataEffect::Compare) => context.work().is_some_and(|work| {
             context.elapsed(work.since_ms) >= work.intent.deadlines.checked_verifying_max().0
         }),
@@ -177,8 +191,9 @@ pub(super) fn is_plan_active(context: &StepContext) -> bool {
 
 /// Returns the state of the permit, and requests it if necessary.
 ///
-/// Only the newest attempt counts, and its lease runs from the time of the request. A host that
-/// was frozen therefore cannot act on a permit whose safety checks are out of date.
+/// Each request is a numbered *attempt*. Only the newest attempt counts, and its lease runs from the time
+/// of the request. A host that was frozen therefore cannot act on a permit whose safety checks are out of
+/// date.
 pub(super) fn poll_permit(context: &mut StepContext, kind: PermitKind) -> PermitStatus {
     let Some(work) = &context.ledger.work else {
         return PermitStatus::Waiting;
@@ -251,6 +266,7 @@ fn request_permit(context: &mut StepContext, kind: PermitKind, first_sent_ms: u6
     PermitStatus::Waiting
 }
 
+/// Whether the replicated state shows this very attempt as granted, and has no newer generation.
 fn is_granted(context: &StepContext, work: &Work, request: &PermitAttempt) -> bool {
     let permit = Permit {
         generation: work.intent.generation,
@@ -278,13 +294,15 @@ pub(super) fn handle_permit_rejection(context: &mut StepContext, permit: &Permit
 }
 
 impl Work {
-    /// Returns how long to wait for a permit. In a hard fork, all nodes take each step together, so
-    /// the wait includes the time that the others may need for the previous step.
+    /// Returns how long to wait for a permit. In a *hard fork*, old and new binaries must never run
+    /// together, so all nodes drain, stop and start in step. The wait then includes the time that the
+    /// other nodes may need for the previous step.
     const fn permit_wait_ms(&self, kind: PermitKind) -> u64 {
         let deadlines = &self.intent.deadlines;
         let others_ms = match kind {
             _ if !self.intent.hard_fork => 0,
-            // No node serves until the old binaries are running again, so do not wait longer.
+            // In the rollback of a hard fork, no node serves until the old binaries run again. A longer
+            // wait for a slow node would prolong that outage.
             PermitKind::Start if self.is_rollback() => 0,
             PermitKind::Drain => 0,
             PermitKind::Restart => deadlines.drain_grace.0.saturating_add(deadlines.drain.0),

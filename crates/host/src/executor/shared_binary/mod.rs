@@ -1,20 +1,24 @@
-//! Keeps a binary file that several nodes of this host share on the highest version that they run.
+//! Manages the *shared file*, a binary from which several nodes of this host were started. The file must
+//! hold the highest version that any of those nodes runs.
 //!
 //! Plans replace only a node's *private copy* of the binary. To *move* a node is to make its process
-//! manager start that copy. The operator's unit or PM2 ecosystem file still names the shared file,
-//! though, and a start from it must never put an older binary on newer data. The shared file
-//! therefore *follows* the nodes. It is replaced only once all of them have moved, so that a reboot
-//! upgrades none by accident.
+//! manager start that copy. But the operator's unit or PM2 ecosystem file still names the shared file,
+//! and a start from there must never put an older binary on newer data. The shared file therefore
+//! *follows* the nodes: the daemons replace it when the nodes change their version. They do so only once
+//! all nodes have moved, so that a reboot upgrades no node by accident.
 //!
 //! Every second, each daemon runs one *pass* (`run_pass`):
 //!
-//! 1. It exchanges reports with the other daemons (`survey`).
-//! 2. It refreshes its private copy after an upgrade by hand (`private_copy`).
-//! 3. The pure function `decide` says whether the file must change.
-//! 4. If so, it moves its own node, and the responsible daemon replaces the file.
+//! 1. It exchanges reports with the other daemons that use the file. The result is the `Survey`, which
+//!    has the file's digest (`file`), the reports (`sharers`) and the binaries to which nodes are being
+//!    updated (`targets`).
+//! 2. If an operator has upgraded the database by hand, it refreshes the private copy (`private_copy`).
+//! 3. The pure function `decide` determines whether the file must change.
+//! 4. If so, the daemon moves its own node. One daemon, normally that of the first node with the highest
+//!    version, is *responsible* and also replaces the file.
 //! 5. It publishes any problem for `status`.
 //!
-//! During an update, `first_start` replaces the file before the new release starts.
+//! During an update, the module `first_start` replaces the file before the new release starts.
 
 mod first_start;
 mod private_copy;
@@ -48,11 +52,12 @@ const RETRY_DELAY: Duration = Duration::from_secs(10);
 pub(super) struct Follower {
     /// The shared file.
     path: PathBuf,
+    /// The exchange of reports with the other daemons on this host.
     neighbors: Neighbors,
     /// Held for a whole pass.
     state: Mutex<State>,
     problem: watch::Sender<Option<Problem>>,
-    /// The last pass found none of the file's nodes in a plan, in any of their clusters.
+    /// The last pass found that no node that uses the file belongs to a cluster with an active plan.
     is_between_plans: watch::Sender<bool>,
 }
 
@@ -61,25 +66,28 @@ pub(super) struct Follower {
 struct State {
     /// This node's report to the other daemons.
     own: Sharer,
-    /// The history as it was last written to disk. `None` until it has been read.
+    /// `own.history`, the record of the node's and the file's past binaries, as it was last written to
+    /// disk. `None` until it has been read.
     stored: Option<History>,
     /// When and why the last move or replacement failed.
     failure: Option<(Instant, Cause)>,
-    /// The binary that `first_start` has tried to write beside the shared file, and the result.
+    /// The binary that `first_start` has tried to write beside the shared file, ready to be renamed over
+    /// it. The inner `None` means that no such prepared file was written.
     prepared: Option<(Digest, Option<Prepared>)>,
-    /// This daemon has looked for such a file that an earlier daemon left behind.
+    /// This daemon has checked whether an earlier daemon process left a prepared file behind.
     has_checked_leftover: bool,
 }
 
 /// What one pass has found and decided.
 struct Pass<'a> {
     node: &'a NodeName,
+    /// The node's most recent ledger and health probe.
     latest: &'a Latest,
     survey: Survey,
     decision: Decision,
     /// The file will change soon, so no node may keep starting from it.
     must_move: bool,
-    /// This daemon replaces the file, or reports why it must not.
+    /// This daemon replaces the file, or reports the obstacle that prevents the replacement.
     is_responsible: bool,
 }
 
@@ -120,13 +128,15 @@ impl Executor {
             .await
     }
 
+    /// Runs the five steps that the module's header lists. The result is that of `follow_shared`.
     async fn run_pass(&self, follower: &Follower, state: &mut State) -> Result<bool, DataError> {
         let latest = self.latest.borrow().clone();
         let Some(node) = latest.ledger.as_ref().map(|ledger| &ledger.node) else {
             return Ok(false);
         };
         let Some(survey) = self.survey(follower, state, node, &latest).await? else {
-            // Nothing can be started from a file that is missing.
+            // The shared file is missing. Nothing can be started from it, so there is no problem to
+            // report.
             follower.problem.send_replace(None);
             follower.is_between_plans.send_replace(false);
             return Ok(false);
@@ -139,7 +149,8 @@ impl Executor {
         let pass = Pass {
             node,
             latest: &latest,
-            // All nodes move as soon as one is being updated, so that the file can follow it at once.
+            // All nodes move as soon as one is being updated to another binary. The file can then be
+            // replaced without a further wait when that update needs it.
             must_move: is_due || survey.targets().any(|target| target != survey.file),
             is_responsible: survey.is_responsible(node, &state.own),
             survey,
@@ -156,6 +167,7 @@ impl Executor {
         let file_problem = self.find_problem(state, &pass).await;
         let copy_problem = refreshed.clone().ok().flatten();
         follower.problem.send_replace(copy_problem.or(file_problem));
+        // No replacement is coming, so a prepared file has no use.
         if !pass.must_move {
             self.discard_prepared(&follower.path, state, pass.survey.file)
                 .await;
@@ -178,7 +190,8 @@ impl Executor {
         pass: &Pass<'_>,
     ) -> Result<(), DataError> {
         let had_moved = state.own.has_moved;
-        // An update repeats the move itself, and asking the process manager again would slow it down.
+        // If the node has moved and is being updated, do not check the move again. The update does that
+        // itself, and a second query of the process manager would slow it down.
         let is_left_to_update = had_moved && state.own.updating_to.is_some();
         let mut result = if pass.must_move && !is_left_to_update {
             self.move_to_private_copy(pass.latest, pass.survey.has_plan())
@@ -207,13 +220,14 @@ impl Executor {
         Ok(())
     }
 
-    /// Returns the most important problem with the file's content.
+    /// Returns the most important way in which the shared file differs from what this node needs, if any.
     async fn find_problem(&self, state: &State, pass: &Pass<'_>) -> Option<Problem> {
         let (own, survey) = (&state.own, &pass.survey);
         if self.is_overridden(own, pass).await {
             return Some(Problem::Overridden);
         }
-        // This node has been rolled back, but the file cannot follow it.
+        // The file may still hold a binary from which this node has been rolled back. Either another
+        // node's daemon does not respond, or other nodes (the `holders`) still need that binary.
         if let Some(node) = own.awaits_report_of(survey.file, &survey.sharers) {
             return Some(Problem::AwaitsDaemon(node.clone()));
         }
@@ -247,8 +261,9 @@ impl Executor {
         })
     }
 
-    /// Whether an upgrade by hand has missed this node: the file holds a binary that no plan
-    /// installed, but the node starts its private copy.
+    /// Whether an operator has tried to upgrade this node by overwriting the shared file, without effect.
+    /// The file then holds a binary that the cluster does not know, while the node starts its private
+    /// copy.
     async fn is_overridden(&self, own: &Sharer, pass: &Pass<'_>) -> bool {
         let file = pass.survey.file;
         let is_known_content = own
@@ -256,7 +271,8 @@ impl Executor {
             .followed
             .as_ref()
             .is_some_and(|it| it.digest == file);
-        // A file behind a symbolic link belongs to one release, and is expected to stay on it.
+        // If the unit reaches the file through a link such as `current/bin/db`, the file is part of one
+        // release's directory. It is then expected to keep that release's binary when the node changes.
         let is_meant_to_differ = is_known_content && own.access == Access::CoveredBehindLink;
         pass.decision == Decision::Keep
             && !is_meant_to_differ
@@ -289,8 +305,9 @@ impl Executor {
         if latest.updating_to().is_none() && current != self.installed().await.ok().flatten() {
             return Err(Cause::StaleCopy);
         }
-        // Between plans, a reboot must start the same file as a crash. PM2's saved list, which a
-        // reboot uses, therefore stays on the shared file while the running PM2 starts that.
+        // After a crash, PM2 restarts the file that it has in memory. After a reboot, it starts the file
+        // in its saved list. Between plans both must be the same file, so the saved list stays unchanged
+        // while PM2 still has the shared file in memory.
         let is_pm2 = matches!(needs.relocation, Some(Relocation::Pm2 { .. }));
         if is_pm2 && needs.starts_shared && !has_plan {
             return Ok(());
@@ -298,7 +315,8 @@ impl Executor {
         self.change_service(change).await.map_err(Cause::NotMoved)
     }
 
-    /// Has the root helper run one part of replacing the file with `target`.
+    /// Has the root helper run one `part` of replacing the shared file with the binary `target`: write
+    /// the new file beside it, rename the new file over it, or discard the new file.
     async fn replace_shared(
         &self,
         path: &Path,

@@ -1,13 +1,13 @@
 //! The daemon's lease on the listener, the process that shuts clients out and stores replicated
 //! writes during a restart.
 //!
-//! The daemon renews the lease by touching a file. If it dies, the lease expires, and the listener
-//! replays its writes, lets clients in and exits. A dead daemon therefore cannot keep the database
-//! closed.
+//! The daemon renews the lease by touching a file. If the daemon dies, the lease expires, and the
+//! listener replays the stored writes, lets clients in and exits. A dead daemon therefore cannot keep the
+//! database closed.
 //!
-//! The lease ages only while the listener runs, so a step of the wall clock or a suspended host
-//! does not end it. A long pause of the listener is reported instead, because the peers may have
-//! given up on writes meanwhile.
+//! The lease ages only while the listener runs, so a jump of the wall clock or a suspended host does not
+//! end it. If the listener has not run for more than `PAUSE_MAX_MS`, it reports a possible loss instead.
+//! The database's peers wait only that long for a response, so they may have dropped replicated writes.
 
 use std::sync::Mutex;
 use std::time::{Duration, SystemTime};
@@ -23,7 +23,9 @@ use super::control::{Control, Flag};
 const LEASE_MS: u64 = 30_000;
 const TICK: Duration = Duration::from_millis(100);
 
+/// The listener's view of the lease.
 pub(crate) struct Lease {
+    /// The files through which the daemon and the listener communicate, including the lease's file.
     control: Control,
     last: Mutex<Renewal>,
 }
@@ -49,7 +51,8 @@ impl Lease {
         self.control.is_released() || self.has_expired()
     }
 
-    /// Returns the daemon's order, or `Leave` if the daemon is gone.
+    /// Returns what the daemon asks of the listener. If the lease has expired, returns `Leave`, which
+    /// means replay and exit.
     pub(crate) fn order(&self) -> Order {
         if self.has_expired() {
             Order::Leave
@@ -58,7 +61,8 @@ impl Lease {
         }
     }
 
-    /// Ages the lease until the future is dropped.
+    /// Ages the lease until the future is dropped. `has_peers` is true if other nodes replicate to this
+    /// database. Without peers, a pause of the listener cannot lose a write.
     pub(crate) async fn keep_time(&self, has_peers: bool) {
         let mut last_ms = since_boot_ms();
         loop {
@@ -74,7 +78,8 @@ impl Lease {
         if elapsed_ms <= PAUSE_MAX_MS {
             self.advance(elapsed_ms);
         } else if has_peers && self.control.set(Flag::PAUSED, true).is_err() {
-            // The disk may be full. Counting a refused write needs no space, and also reports a loss.
+            // The pause could not be recorded, perhaps because the disk is full. Count a refused write
+            // instead: that needs no disk space, and also makes the daemon report a loss.
             self.control.note_refusal();
         }
     }
@@ -83,7 +88,8 @@ impl Lease {
         self.advance(0)
     }
 
-    /// Ages the lease unless it has been renewed, and returns whether it has expired.
+    /// Ages the lease unless it has been renewed, and returns whether it has expired. A lease without a
+    /// file counts as expired.
     fn advance(&self, elapsed_ms: u64) -> bool {
         let mut last = self.last.locked();
         let modified = self.control.last_renewal();

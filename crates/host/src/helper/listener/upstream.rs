@@ -1,9 +1,11 @@
-//! The listener's HTTP client for the local database. It replays stored SQL statements, forwards
-//! requests and checks the database's health.
+//! The listener's HTTP client for the local database. While the database is down, the listener stores the
+//! SQL statements that its peers replicate. This client *replays* those statements afterwards. It also
+//! forwards requests and checks the database's health.
 //!
-//! While the listener's firewall rules shut clients out (the *fence*), these connections must still
-//! pass. They therefore carry the socket mark `OWN_MARK`, and come from `fence_source`, an address
-//! that the rules exempt.
+//! While the listener's firewall rules shut clients out (the *fence*), this client's connections must
+//! still pass. They therefore carry the socket mark `OWN_MARK`, which the rules recognize. They also come
+//! from `fence_source`, a reserved local address that is spared when the fence resets the clients'
+//! connections.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -35,12 +37,13 @@ const RESPONSE_MAX: usize = 1 << 20;
 
 pub(crate) struct Upstream {
     database: SocketAddr,
-    /// Connections come from `fence_source`, so that they are not reset with those of clients. It
-    /// is off if clients are never shut out, or if the host's own firewall blocks that address.
+    /// Whether connections come from `fence_source`. False if clients are never shut out, or if the
+    /// host's own firewall blocks that address.
     uses_fence_source: AtomicBool,
-    /// The listener's rules are gone, and any rules are those of the next listener.
+    /// This listener has removed its firewall rules. See `retire`.
     is_retired: AtomicBool,
-    /// How often a replay has met the rate limit. It wraps around.
+    /// How many replayed statements the database has refused with HTTP 429 (rate limited). The count
+    /// selects the source address in `replay_source`, and wraps around.
     rate_limits: AtomicU8,
 }
 
@@ -56,8 +59,8 @@ pub(crate) enum Delivery {
     InDoubt,
 }
 
-/// A request got no response. Holds `InDoubt` if the database may have received it, and
-/// `NotApplied` otherwise.
+/// The error for a request that got no response. It holds `InDoubt` if the database may have received the
+/// request, and `NotApplied` otherwise.
 ///
 /// If a forwarded request fails in this way, its sender's connection is closed, because any
 /// response would suggest that the database is running.
@@ -84,17 +87,21 @@ impl Upstream {
             .store(uses_fence_source, Ordering::Relaxed);
     }
 
-    /// Makes further connections those of an ordinary client, which the next fence keeps out.
+    /// Makes further connections without the mark and without `fence_source`. Called once this listener
+    /// has removed its rules. A later listener may raise a new fence, and this client must not write
+    /// through that.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a connection succeeds if the kernel chooses its source address.
+    /// Whether a connection succeeds if the kernel chooses its source address. If not, giving up a
+    /// blocked `fence_source` would not help.
     pub(crate) async fn accepts_default_source(&self) -> bool {
         let connect = async { own_socket(self.database.ip())?.connect(self.database).await };
         matches!(timeout(HEALTH_TIMEOUT, connect).await, Ok(Ok(_)))
     }
 
+    /// Whether the database responds to `GET /health` with success.
     pub(crate) async fn is_healthy(&self) -> bool {
         let request = Request::get("/health").header(header::HOST, self.database.to_string());
         let Ok(request) = request.body(Body::empty()) else {
@@ -110,13 +117,15 @@ impl Upstream {
         matches!(timeout(HEALTH_TIMEOUT, connect).await, Ok(Ok(_)))
     }
 
-    /// Sends a stored statement. It never adds credentials, so it grants no access that the peer lacked.
+    /// Replays one stored statement. No credentials are added, so the statement gains no access that the
+    /// peer who sent it lacked.
     pub(crate) async fn deliver(&self, statement: Vec<u8>) -> Delivery {
         let request = Request::post(QUERY_PATH)
             .header(header::HOST, self.database.to_string())
             .header(header::CONTENT_TYPE, "application/json")
             .header(REPLICATED_HEADER, "true")
-            // This header keeps the replay from using up the peers' rate limit.
+            // Aegis applies its rate limit to the address in this header. A changing value keeps the
+            // replay from using up the limit of the peers.
             .header("x-forwarded-for", next_forwarded_for());
         let Ok(request) = request.body(Body::from(statement)) else {
             return Delivery::NotApplied;
@@ -154,9 +163,11 @@ impl Upstream {
     /// peers may therefore add 200 to the queue while a replay from one address delivers 100, and
     /// the node would never return to rotation.
     ///
-    /// IPv4 moves on to the next address. IPv6 alternates with `::1`, its only spare address, from
-    /// which Aegis accepts that header by default. The other addresses are not exempt from the
-    /// reset of clients' connections, but the next restart begins only between two deliveries.
+    /// With IPv4, each change selects the next address. IPv6 has only one other local address, `::1`, so
+    /// the two alternate. Aegis trusts `X-Forwarded-For` from `::1` by default.
+    ///
+    /// A fence resets connections from these other addresses, as it does those of clients. That cannot
+    /// interrupt a statement, because the listener begins a new fence only between two deliveries.
     fn replay_source(&self) -> IpAddr {
         let changes = self.rate_limits.load(Ordering::Relaxed);
         match fence_source(self.database.ip()) {

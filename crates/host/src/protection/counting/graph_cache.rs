@@ -1,8 +1,8 @@
 //! Caches the record count of Aegis's graph data, because counting the graph means downloading all
 //! of it.
 //!
-//! Aegis rewrites the graph's file at each change, and at no other time. A count therefore stays
-//! valid while the process and the file stay the same.
+//! Aegis rewrites the graph's file at each change, and at no other time. A count therefore stays valid
+//! while the database's process and the file stay the same.
 
 use std::fs;
 use std::sync::Mutex;
@@ -22,21 +22,23 @@ pub(super) struct GraphVersion {
     file_modified: SystemTime,
 }
 
-/// The last count of the graph, and the version that was counted.
+/// The last count of the graph (`Items`, its record counts by name), and the version that was counted.
 #[derive(Default)]
 pub(in crate::protection) struct GraphCount(Mutex<Option<(GraphVersion, Items)>>);
 
 impl GraphCount {
-    /// Returns the cached count, if it is that of this version.
+    /// Returns the cached count, if it was taken at this version of the graph.
     pub(super) fn get(&self, version: GraphVersion) -> Option<Items> {
         let last = self.0.locked();
         let (counted_version, items) = last.as_ref()?;
         (*counted_version == version).then(|| items.clone())
     }
 
-    /// Caches the graph's count in `reading`. `version` must have been read before that count.
+    /// Caches the graph's count from `reading`, a count of the whole database. The caller must have read
+    /// `version` before it counted. Otherwise a change during the count would go unnoticed.
     ///
-    /// Nothing is cached if Aegis cannot write the file, because the graph could then change unnoticed.
+    /// `survey` describes the data files. If it shows that Aegis cannot write the graph's file, the cache
+    /// is emptied, because the graph could then change while its version stays the same.
     pub(super) fn update(&self, version: Option<GraphVersion>, reading: &Reading, survey: &Survey) {
         let items = reading
             .items(GRAPH.name)

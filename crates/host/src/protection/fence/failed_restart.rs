@@ -1,13 +1,15 @@
 //! Keeps the fence from prolonging the outage after a restart has failed.
 //!
-//! The *fence* is the set of firewall rules with which the *listener* process keeps clients from
-//! the database during a planned restart. `Terms` name who is kept out. The fence is removed early
-//! in two cases:
+//! The *fence* is the set of firewall rules with which the *listener* process keeps clients from the
+//! database during a planned restart. The listener also stores the writes that the database's peers
+//! replicate, and replays them later. `Terms` name who is kept out: everyone, only the peers, or nobody.
+//! The fence is removed early in two cases:
 //!
-//! - Even the previous binary does not start behind it, so the rules may be the cause. The host
-//!   *steps aside*: it tries one more start without them.
-//! - The host has *given up*: it makes no further attempt. `review` then keeps the fence only while
-//!   there is a reason, for example that clients' writes could make a loss permanent.
+//! - In a rollback, even the previous binary does not start, so the rules may be the cause. The host
+//!   *steps aside*: it tries one more start without any rules.
+//! - The host has *given up*: it makes no further attempt to restart the database. `review` then keeps
+//!   the fence only while there is a reason, for example that clients' writes could make a loss
+//!   permanent.
 
 use aegis_updates_host_os::{MutexExt as _, since_boot_ms};
 use aegis_updates_model::base::digest::Digest;
@@ -23,10 +25,13 @@ use crate::protection::state::State;
 impl FenceControl {
     /// Removes all firewall rules for the last attempt to start `binary`.
     ///
-    /// Clients can then write, so this does nothing unless `binary` is the last verified one and its
-    /// own files are back in place.
+    /// Without the rules, clients can write before the data is checked. This therefore does nothing
+    /// unless `binary` is the last binary that passed the checks, and the data files are back as that
+    /// binary left them.
     pub(crate) async fn step_aside(&self, binary: Digest) -> Result<(), DataError> {
         let state = self.state_file.lock().await?;
+        // `restart_coverage` holds the listener's settings for this restart. Without it, there are no
+        // rules.
         let Some(coverage) = &state.restart_coverage else {
             return Ok(());
         };
@@ -35,7 +40,8 @@ impl FenceControl {
         }
         tracing::warn!("starting the previous binary without the firewall rules");
         if !coverage.listener.peers.is_empty() {
-            // Without the rules, the listener misses what the peers replicate.
+            // Without the rules, the listener misses what the peers replicate. Note that possible loss in
+            // the record from which the operator's report is made.
             let mut record = self.standby.lock_record().await?;
             record.note([Note::SteppedAside]);
             // If the disk is full, that possible loss is still reported from memory.
@@ -44,8 +50,11 @@ impl FenceControl {
         self.change_terms(Terms::Nobody).await
     }
 
-    /// Ends the attempt that `step_aside` began, if any. The listener stores the peers' writes again,
-    /// but clients stay admitted. `has_started` is true if the attempt has started the database.
+    /// Ends the attempt that `step_aside` began, if any. The listener stores the peers' writes again, but
+    /// clients stay admitted.
+    ///
+    /// `has_started` is true if the database has started without the rules. It is stored as
+    /// `has_stepped_aside`, so that the host later blames the rules for the failure, and not the release.
     pub(crate) async fn step_back(&self, has_started: bool) -> Result<(), DataError> {
         if self.site.control().terms() != Terms::Nobody {
             return Ok(());
@@ -76,8 +85,9 @@ impl FenceControl {
         cause.filter(|_| self.has_given_up() && self.shuts_clients_out())
     }
 
-    /// Lets clients in if the host has given up and the fence protects nothing. Otherwise records why
-    /// the fence stays. The `node` crate's `review` decides. Called every second.
+    /// Lets clients in if the host has given up and the fence protects nothing. Otherwise records why the
+    /// fence stays, and since when. The pure function `review` in the `node` crate decides. Called every
+    /// second.
     pub(crate) async fn review(&self, probe: &HealthProbe) -> Result<(), DataError> {
         if !self.has_given_up() || !self.shuts_clients_out() {
             *self.cause.locked() = None;
@@ -110,7 +120,8 @@ impl FenceControl {
             return Ok(());
         }
         tracing::warn!("letting clients in, although the data is not checked");
-        // A release alone would leave the fence up while the database is unhealthy.
+        // `release` allows the listener to replay, but the listener lets clients in only after that
+        // replay, which needs a healthy database. Changing the terms lets clients in at once.
         let changed = self.change_terms(Terms::Peers).await;
         self.site.control().release().and(changed)
     }

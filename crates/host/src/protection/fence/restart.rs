@@ -11,10 +11,13 @@
 //! | `before_stop` | Just before the database is stopped |
 //! | `replay` | After the restarted database has passed its checks |
 //!
-//! `State::restart_coverage` is set from `hold` until `replay`, so that a retry or a restarted
-//! daemon continues with the same listener settings. `Standby` starts the listener and keeps it
-//! running for the rest of the plan. Its *record* collects the notes and possible losses for the
-//! operator.
+//! `State::restart_coverage` stores the listener's settings from `hold` until `replay`, so that a retry
+//! or a restarted daemon continues with the same settings. `Standby` starts the listener and keeps it
+//! running for the rest of the plan. The *record* of `Standby` collects the notes and possible losses for
+//! the operator.
+//!
+//! If the database does not start even in a rollback, the host tries once more without the firewall
+//! rules. `State::has_stepped_aside` is set if that attempt has started the database.
 
 use std::time::Duration;
 
@@ -39,7 +42,8 @@ use crate::protection::state_file::StateGuard;
 /// deadline.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the ID of the current boot and the milliseconds since it, for `State::held_since`.
+/// Returns the ID of the current boot and the milliseconds since that boot. `State::held_since` stores
+/// this value when clients are shut out.
 pub(in crate::protection) fn boot_time() -> Option<(Digest, u64)> {
     let now = BootClock::read().ok()?.now();
     Some((now.boot, now.ms))
@@ -58,6 +62,8 @@ impl FenceControl {
     /// Returns whether the restart will have a fence at which clients wait.
     pub(crate) async fn prepare_listener(&self) -> Result<bool, DataError> {
         let mut state = self.state_file.lock().await?;
+        // The fence protects the record counts before and after the restart, so a database that cannot be
+        // counted gets no early start of the listener.
         if !self.site.adapter.can_refuse_clients() || state.records.is_uncountable() {
             return Ok(false);
         }
@@ -75,8 +81,8 @@ impl FenceControl {
         Ok(listener.refuses_clients && listener.clients_wait)
     }
 
-    /// Holds the listener, and waits until the clients' requests in flight have finished or were cut.
-    /// Safe to repeat.
+    /// Holds the listener, and waits until the clients' running requests have finished or have been cut
+    /// off. Safe to repeat.
     ///
     /// A listener that cannot be held is an error only if peers replicate to this node, because
     /// their writes would be missed. Any other node restarts without a fence.
@@ -117,8 +123,8 @@ impl FenceControl {
             settings.clone_from(&coverage.listener);
             state.restart_coverage = Some(coverage);
             state.persist().await?;
-            // The listener recognizes a peer by its source address, so the operator is told about
-            // each peer whose address could not be measured.
+            // The listener recognizes a peer by the source address of its connections. The operator is
+            // told about each peer for which `discover_peers` could not measure that address.
             let unmeasured = self.standby.unmeasured_peers();
             let mut record = self.standby.lock_record().await?;
             if !settings.peers.is_empty() {
@@ -143,8 +149,9 @@ impl FenceControl {
                 await_outgoing_writes(&self.site, &state).await;
                 let mut record = self.standby.lock_record().await?;
                 record.restarted_by = self.site.link.active_plan().map(|plan| plan.id);
-                // `Standby` finds missed writes by sampling the database and the listener. Without a
-                // sample now, it could not tell that a new listener was running before the stop.
+                // `Standby` finds missed writes by regularly checking whether the database and the
+                // listener are running. Check once more now. Otherwise it might never see that a newly
+                // started listener was running before the stop.
                 record.observe().await;
                 record.save().await?;
             }
@@ -166,7 +173,8 @@ impl FenceControl {
         if let Some(Coverage { listener, row_gaps }) = &state.restart_coverage {
             wait_note = self.release(state, listener).await?;
             if !listener.peers.is_empty() {
-                // A table that has fallen behind a peer's shows that writes were missed after all.
+                // `row_gaps` has each table's difference in rows from each peer, from before the restart.
+                // If a table has fallen further behind, the node has missed writes despite the listener.
                 row_findings = compare_for_plan(&self.site, row_gaps).await.findings();
             }
         } else {
@@ -175,10 +183,12 @@ impl FenceControl {
         }
 
         let mut record = self.standby.lock_record().await?;
-        // A start without the firewall rules blames them for the failure, and not the release. That
-        // does not follow if the database recovered only after the host had given up.
+        // If the database started only once the rules were removed, the outcome says so, and the host
+        // blames the rules for the failure instead of the release. But if the host had already given up
+        // on the restart, the database recovered later, which proves nothing about the rules.
         let has_stepped_aside =
             std::mem::take(&mut state.has_stepped_aside) && !self.has_given_up();
+        // If the listener had to refuse waiting clients, report that instead of the length of their wait.
         if self.site.control().take_refusal() {
             record.note([Note::ClientsRefused]);
         } else {
@@ -191,9 +201,10 @@ impl FenceControl {
         }
         record.note(row_findings.into_iter().map(Note::Rows));
 
-        // The losses are copied and not taken, because a kill of the daemon could lose this outcome.
-        // The record reports them again later, which is harmless: the cluster merges both reports, and
-        // these losses have no count that could be doubled.
+        // Return the losses that must pause the plan: writes that the listener dropped because its store
+        // was full. They also stay in the record, because the daemon could be killed before this outcome
+        // reaches the ledger. The cluster may thus receive such a loss twice. It merges the two reports,
+        // and they state no number of records that the merge could double.
         let mut lost = record.unreported.clone();
         lost.retain(pauses_plan);
         Ok(DataOutcome {

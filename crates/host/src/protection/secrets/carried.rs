@@ -4,13 +4,15 @@
 //!
 //! - `Carried` is the file's content. `Carry` is the separate record of how much was exported, and
 //!   whether the import into the next process is still due.
-//! - `left` lists what the vault holds and an export cannot read, such as its transit keys, or
-//!   every secret while the vault is sealed (locked until an operator enters its passphrase).
-//! - A *merge* adds to an export that has not been imported yet, where any other export replaces
-//!   it.
+//! - A value named `left` lists what the vault holds and an export cannot read. That includes the vault's
+//!   transit keys (encryption keys that never leave it), and every secret while the vault is sealed
+//!   (locked until an operator enters its passphrase).
+//! - `ExportMode::Replace` overwrites the earlier export. `Merge` adds to it, because it has not been
+//!   imported yet. `Probe` only finds out what could be exported.
 //!
-//! If an application sets a secret before its import, the new value wins. After a stop by systemd,
-//! a second file keeps the exported value for an operator.
+//! If an application sets a secret before its import, the new value wins. If the export was made when
+//! systemd stopped the database, as at a reboot, `REPLACED_FILE` keeps the exported value for an
+//! operator.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -29,7 +31,7 @@ use crate::protection::launcher::Helper;
 
 pub(crate) const FILE: &str = "carried.json";
 pub(crate) const REPLACED_FILE: &str = "replaced-secrets.json";
-/// The package and the tarball install this script.
+/// The script with which an operator decrypts these files. The package and the tarball install it.
 const READ_SCRIPT: &str = "/usr/share/doc/aegis-updates/docs/runbooks/read_export.py";
 
 /// The decrypted content of the export.
@@ -42,8 +44,8 @@ pub(crate) struct Carried {
     pub replaced: Secrets,
 }
 
-/// The earlier values of the secrets that an application has set before their import. Only an
-/// operator reads this file, so it cannot revive a secret.
+/// The content of `REPLACED_FILE`: the earlier values of the secrets that an application has set before
+/// their import. These values are never imported, so they cannot overwrite a newer secret.
 #[derive(Default, Serialize, Deserialize)]
 struct Replaced {
     secrets: BTreeMap<String, BTreeSet<String>>,
@@ -52,7 +54,7 @@ struct Replaced {
     unparsed: Option<String>,
 }
 
-/// Returns `path`, and the path of a write of it that a crash has interrupted.
+/// Returns `path`, and the temporary file that an interrupted write of `path` leaves behind.
 pub(crate) fn with_unfinished(path: PathBuf) -> [PathBuf; 2] {
     let unfinished = files::sibling_path(&path, ".", ".writing");
     [path, unfinished]
@@ -108,7 +110,7 @@ impl Carried {
         }
     }
 
-    /// Returns `None` if there is nothing to carry. Blocking.
+    /// Encrypts this export. Returns `None` if it holds no secrets and no settings. Blocking.
     pub(crate) fn encrypt(&self, key: &ExportKey) -> Result<Option<Encrypted>, DataError> {
         match self.summary().is_empty() {
             true => Ok(None),
@@ -116,11 +118,12 @@ impl Carried {
         }
     }
 
-    /// Returns the `earlier` export, or an empty one if its key is lost and it is no longer needed.
-    /// The next export can then replace it.
+    /// Takes the result of reading the `earlier` export. If its encryption key is lost and the export is
+    /// no longer needed, returns an empty export instead of the error, so that a new export can replace
+    /// it.
     ///
-    /// It is still needed, and the error is returned, if it has secrets that are not imported yet
-    /// or that the vault does not return. `left` is from `read_vault`.
+    /// The earlier export is still needed if it has secrets, and either their import is still due or the
+    /// vault refuses to return its secrets. `left` is from `read_vault`.
     pub(super) fn or_obsolete(
         earlier: Result<Self, DataError>,
         carry: &Carry,
@@ -140,8 +143,8 @@ impl Carried {
         }
     }
 
-    /// Returns the export that follows this one, and its description. It takes the secrets from the
-    /// result of `read_vault`, and reads the shield's settings itself.
+    /// Builds the next export from this earlier one, and returns it with a summary for `Carry`. The
+    /// secrets come from the result of `read_vault`, and the shield's settings are read here.
     pub(crate) async fn renew(
         mut self,
         aegis: &Aegis,
@@ -154,8 +157,8 @@ impl Carried {
             Err(why) => (None, shield_refusal(why, carry.export().has_settings)?),
         };
         match shield {
-            // Keep the exported settings if the shield cannot be read. A new release may have
-            // broken its routes, and the rollback then needs them.
+            // Keep the exported settings if the shield cannot be read. A new release may have broken the
+            // shield's API, and its rollback must still be able to import the settings.
             None if carry.export().has_settings => {}
             shield => {
                 let earlier = std::mem::replace(&mut self.shield, shield.unwrap_or_default());
@@ -164,12 +167,13 @@ impl Carried {
                 }
             }
         }
-        // If the file has fewer secrets than were exported, it was damaged or deleted. Before their
-        // import, that is a loss.
+        // If the file has fewer secrets than were exported, it was damaged or deleted. In a merge, those
+        // secrets had not been imported yet, so they are lost.
         let has_shrunk = self.summary().secrets < carry.export().secrets;
         let lost = (mode == ExportMode::Merge && has_shrunk).then(|| VAULT_MODEL.to_owned());
-        // Drop the earlier secrets, so that deleted ones do not return. They stay in a merge, and
-        // if the vault refuses to be read, because they are then the only copy.
+        // Drop the earlier secrets, so that an import does not bring back secrets that clients have
+        // deleted. But keep them in a merge, or if the vault refuses to be read: the export is then their
+        // only copy.
         if mode != ExportMode::Merge && !(is_unread(&left) && carry.export().secrets > 0) {
             (self.secrets, self.replaced) = Default::default();
         }
@@ -203,8 +207,9 @@ fn is_unread(left: &[Loss]) -> bool {
         .any(|it| matches!(it.amount, Amount::NotServed { .. }))
 }
 
-/// Describes an export that stays as it is, because it is needed and cannot be decrypted. A restart
-/// then needs consent, and its release is not blamed for the failed import.
+/// Returns the summary for an earlier export that is still needed and cannot be decrypted, and therefore
+/// stays unchanged. The summary lists its secrets in `left`. A restart then needs the operator's consent
+/// to their loss, and the new release is not blamed when their import fails.
 pub(super) fn undecryptable(carry: &Carry, mode: ExportMode, why: DataError) -> Exported {
     let total = carry.export().secrets;
     Exported {
@@ -285,8 +290,13 @@ pub(super) fn lost_key_problem(helper: &Helper, why: &DataError) -> Option<Strin
     ))
 }
 
-/// Returns the reason to report for a shield that could not be read, or `None` if the server has no
-/// shield. Fails if the export should be retried.
+/// Interprets the error from reading the shield. `had_settings` is true if the earlier export has shield
+/// settings.
+///
+/// - If the server has no shield API (`NotCountable`), returns a reason to report only if it
+///   `had_settings`.
+/// - If the error is temporary, fails, so that the export is retried.
+/// - Otherwise returns the error as the reason to report.
 fn shield_refusal(why: DataError, had_settings: bool) -> Result<Option<DataError>, DataError> {
     match why {
         DataError::NotCountable => {
@@ -302,14 +312,14 @@ fn shield_refusal(why: DataError, had_settings: bool) -> Result<Option<DataError
 pub(super) enum Login {
     /// Logs in again, which proves that the import will be able to log in too.
     Repeat,
-    /// Uses the current session. For a reader that may run every second, because Aegis limits the
+    /// Uses the current session. A caller that may run every second needs this, because Aegis limits the
     /// rate of logins.
     Reuse,
 }
 
-/// Returns the secrets, and the losses that an export cannot prevent: the transit keys, which
-/// cannot be read, or everything if the vault refuses the request. Fails if its status cannot be
-/// read, or after a temporary error.
+/// Returns the vault's secrets and `left`, the losses that an export cannot prevent: the transit keys, or
+/// everything if the vault refuses the request. Fails if the vault's status cannot be read, or after a
+/// temporary error.
 pub(super) async fn read_vault(
     aegis: &Aegis,
     mode: ExportMode,

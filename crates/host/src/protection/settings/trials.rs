@@ -1,9 +1,13 @@
-//! Chooses the settings of each binary in a trial, and runs the trials that only an edit needs.
+//! Chooses the settings of each binary in a trial, and runs the extra trials that changed settings need.
 //!
-//! A *trial* runs database binaries in a sandbox, on a scratch copy of the data. The task's
-//! *target* is the binary that the plan will start. An *edit* is an operator's change to the
-//! database's arguments or variables that the running process does not have yet. A trial predicts
-//! the real restart only if each binary gets the settings (`Launch`) that it would really get.
+//! A *trial* runs database binaries in a sandbox, on a scratch copy of the data. The *rehearsal* is the
+//! set of trials before a restart. The *task* describes that restart, and its *target* is the binary that
+//! the plan will start.
+//!
+//! An *edit* is an operator's change to the database's arguments or variables that the running process
+//! does not have yet. `state.settings` holds the settings that the plan has *staged* for the next start,
+//! including any edit. A trial predicts the real restart only if each binary gets the settings (`Launch`)
+//! that it would really get.
 
 use aegis_updates_host_database::aegis::with_data_dir;
 use aegis_updates_host_os::Launch;
@@ -40,6 +44,8 @@ impl Session<'_> {
             let why = "this host has never seen how the database is started";
             return Err(DataError::unavailable(why));
         };
+        // `own` is what this binary last ran with. If that is unknown or names another data directory,
+        // the settings of the database's `latest` start take its place.
         let recorded = self.state.launch_of(binary);
         let own = recorded.filter(|it| self.is_isolated(it)).unwrap_or(latest);
 
@@ -52,8 +58,10 @@ impl Session<'_> {
                 None => self.rollback_launch(task, own, latest).await,
             }
         } else if self.is_comparison && *files != Files::Live {
-            // The check after a restart uses a copy as its reference. If the binary has stayed the
-            // same, that trial must show what it read with the previous settings.
+            // After the restart, the data check runs a trial on the copy from before the restart, to
+            // learn what the database held then. If the restart changed only the settings, the old binary
+            // is also the target. It must read that copy with its previous settings, and not with the
+            // edit.
             own.clone()
         } else if let Some(staged) = &self.state.settings {
             staged.next.launch.clone()
@@ -80,7 +88,8 @@ impl Session<'_> {
     /// Returns the settings with which systemd or PM2 will start the target of a rollback. `own` are
     /// those that this binary last ran with, and `latest` those of the database's last start.
     async fn rollback_launch(&self, task: &DataTask, own: &Launch, latest: &Launch) -> Launch {
-        // Only an edit of PM2's ecosystem file can be undone by the rollback.
+        // A rollback can undo an edit only if it was made in PM2's ecosystem file. `Restoring` means that
+        // this rollback will do so, and the binary then gets its own settings back.
         let undoes_edit = self.state.settings.as_ref().is_some_and(|staged| {
             staged.is_ecosystem()
                 && staged
@@ -97,15 +106,17 @@ impl Session<'_> {
             Ok(declared) if self.site.adapter.as_aegis().is_ok() => declared.into_launch(latest),
             _ => None,
         };
-        // Settings with another data directory make the caller fail. That must not block an automatic
-        // rollback, which has no operator to revert the edit first.
+        // `trial_launch` fails for settings that name another data directory. That must not block an
+        // automatic rollback, which has no operator to revert the edit first, so such a rollback is tried
+        // with `latest`.
         let is_automatic = task.policy.recovery;
         declared
             .filter(|it| !is_automatic || self.is_isolated(it))
             .unwrap_or_else(|| latest.clone())
     }
 
-    /// Returns the next start if the task applies an edit in it. A rollback applies none.
+    /// Returns the staged settings of the next start, if they include an edit. Returns `None` for a
+    /// rollback, which applies no edit.
     fn changed_start(&self, task: &DataTask) -> Option<&NextStart> {
         let next = &self.state.settings.as_ref()?.next;
         (!task.is_rollback && !next.edit.is_empty()).then_some(next)
@@ -119,10 +130,12 @@ impl Session<'_> {
         }
     }
 
-    /// Converts an objection of the data checks into the plan's failure. If a trial with an edit
-    /// has not started or has read too little, the message names the edit as a possible cause.
+    /// Converts an objection (the reason why the data checks refuse a restart) into the plan's failure.
+    /// If an edit is staged, and a binary in a trial did not start or read too few records, the message
+    /// names the edit as a possible cause.
     pub(in crate::protection) fn explain(&self, task: &DataTask, objection: Objection) -> Failure {
         let is_from_trial = match &objection {
+            // `Blind`: the running binary read none of one kind of data from a copy of its own files.
             Objection::DoesNotStart { .. } | Objection::Failed(DataError::Blind { .. }) => true,
             Objection::WouldLose { action, .. } => {
                 matches!(action, Action::Restart | Action::BadRelease)
@@ -139,10 +152,10 @@ impl Session<'_> {
 
     /// Runs the two trials of an edit that the rehearsal of the data does not include:
     ///
-    /// 1. The target of a database without a data directory, which has no data to rehearse. The
-    ///    plan is refused if it does not start.
-    /// 2. The old binary with the new settings, which is what a later rollback starts. A failure is
-    ///    returned as a warning for the operator.
+    /// 1. If the database has no data directory, the rehearsal has no data to try, so the target is
+    ///    started here with the edit. The plan is refused if the target does not start.
+    /// 2. The old binary is started with the edit, because a later rollback would start it with those
+    ///    settings. A failure is returned as a warning for the operator.
     pub(in crate::protection) async fn try_settings(
         &self,
         task: &DataTask,
@@ -161,7 +174,9 @@ impl Session<'_> {
         let Some(old) = self.state.records.writer() else {
             return Ok(None);
         };
-        // Under the built-in supervisor, it gets its own settings back.
+        // The second trial is needless if the binary stays the same, or if the built-in supervisor runs
+        // the database (`Source::Configuration`), because that gives the old binary its own settings
+        // back.
         if old == task.target || next.source == Source::Configuration {
             return Ok(None);
         }

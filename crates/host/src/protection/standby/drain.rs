@@ -1,11 +1,16 @@
-//! Covers the stop and start that an operator makes during a drain.
+//! Keeps the replicated writes of a node that an operator has drained, for example to stop and start its
+//! database by hand.
 //!
-//! The listener is on standby for the whole drain, so it treats that stop like a crash in a soak: it stores
-//! the peers' writes while the port is closed, and replays them once the database is healthy. The watch
-//! finds any outage without that listener, such as a reboot, and `review` judges it.
+//! The *listener* process runs for the whole drain. While the database's port is closed, the listener
+//! stores the writes that peers replicate, and it replays them once the database is healthy.
+//!
+//! Meanwhile the daemon *watches* the node, and keeps its observations in a *record* (`RecordGuard`). If
+//! the database was down while no listener ran, as in a reboot, the daemon opens a *review*, which
+//! decides whether the node has missed writes. The review can compare digests of the peers' SQL data from
+//! before and after the outage.
 //!
 //! Unlike a plan's restart, a drain can end while its database is down. Nothing would notice the writes
-//! that the node misses from then on, so the end of the watch reports them.
+//! that the node misses from then on, so the daemon reports a possible loss when it stops watching.
 
 use std::time::Duration;
 
@@ -18,12 +23,13 @@ use super::{Measurement, Standby};
 use crate::helper::listener::Control;
 use crate::protection::listener_start::await_listener;
 
-/// How long the listener outlasts a drain whose database is down. A script may undrain a node whose
-/// database is still loading its data.
+/// How long the listener keeps running after a drain has ended with the database down. A script may
+/// undrain a node whose database is still loading its data.
 const START_GRACE: Duration = Duration::from_secs(60);
 
 impl Standby {
-    /// Starts the listener if peers replicate to the node, and returns whether they do.
+    /// Starts the listener for a drain if peers replicate to the node, and returns whether they do. Also
+    /// records the peers' digests for a later review.
     pub(in crate::protection) async fn cover_drain(&self) -> Result<bool, DataError> {
         let mut state = self.state_file.lock().await?;
         state.observe_process().await?;
@@ -35,15 +41,20 @@ impl Standby {
         let digests = self.read_digests_for_drain().await;
         let mut record = self.lock_record().await?;
         record.observe().await;
+        // The digests can serve as a reference only if the node has all of the peers' writes now.
         if record.review.is_none() && record.is_up_to_date() {
             record.peer_digests.0.extend(digests.0);
         }
+        // The listener recognizes a peer by its source address. Tell the operator about each peer for
+        // which that address could not be measured.
         record.note(self.unmeasured_peers().into_iter().map(Note::Unmeasured));
         record.save().await.map(|()| true)
     }
 
-    /// Waits until the writes of a drain are delivered, and collects their report. After an outage, it also
-    /// waits for the verdict, so that the node does not return to rotation first.
+    /// Waits until the listener has replayed the writes that it stored during a drain, and adds the
+    /// listener's report to the record. If a review is open, also waits for its verdict, so that the node
+    /// does not return to rotation before a loss is known. Does nothing unless the daemon is watching a
+    /// drain.
     pub(in crate::protection) async fn finish_drain(
         &self,
         timeout: Duration,
@@ -52,11 +63,13 @@ impl Standby {
         let Some(coverage) = record.coverage.clone().filter(|_| record.is_drain) else {
             return Ok(());
         };
+        // The listener cannot replay to the new port. Note that the node may have missed writes.
         if record.has_moved() {
             record.note([Note::Down]);
             return Ok(());
         }
-        // The passes that renew the listener's lease need the record.
+        // Unlock the record during the wait. The daemon's periodic task needs it to renew the listener's
+        // lease, without which the listener would exit.
         drop(record);
         await_listener(
             &self.site,
@@ -66,7 +79,7 @@ impl Standby {
         )
         .await?;
         self.lock_record().await?.collect_report().await?;
-        // A review that takes longer still shows as a pending loss.
+        // A timeout is no error, because the node's status shows an open review as a pending loss.
         let verdict = tokio::time::timeout(timeout, self.verdict()).await;
         verdict.unwrap_or(Ok(()))
     }
@@ -80,12 +93,13 @@ impl RecordGuard<'_> {
         watched != port_of(&self.site.address)
     }
 
-    /// Whether this watch is a drain's, and the operator has not started the database yet.
+    /// Whether the daemon is watching a drain, and the operator has not started the database again yet.
     pub(super) fn is_left_down(&self) -> bool {
         self.is_drain && self.outage_detector.is_down() && !self.has_moved()
     }
 
-    /// Whether the listener must stay for that start, even if the drain has ended.
+    /// Whether the listener must keep running until the operator starts the database, even if the drain
+    /// has ended. A drain is a kind of plan, so `plan_seen_at` is when the drain was last seen active.
     pub(super) fn awaits_start(&self) -> bool {
         let seen_at = self.cache.plan_seen_at;
         self.is_left_down() && seen_at.is_some_and(|at| at.elapsed() < START_GRACE)

@@ -1,12 +1,13 @@
 //! Tracks what exists only in the memory of the database's process: the secrets in Aegis's vault,
 //! and the settings of its shield (its request filter).
 //!
-//! The host *exports* that data to a file before a stop, and *imports* it into the next process.
-//! The export stays until the plan ends, so it also survives a new release that crashes soon after
-//! its start, and is renewed whenever the vault changes.
+//! The host *exports* that data to a file before a stop, and *imports* it into the next process. The file
+//! is kept until the plan ends, and is renewed whenever the vault changes. The secrets therefore also
+//! survive a new release that crashes soon after its start.
 //!
-//! `Carry` is the state machine that records this. This file has its inputs and results. They hold
-//! only counts and times: the secrets themselves never reach this crate.
+//! `Carry`, in the submodules, is the state machine that records these exports and imports. This file
+//! defines its inputs and results. They hold only counts and times: the secrets themselves never reach
+//! this crate.
 
 mod state;
 mod stored;
@@ -27,22 +28,25 @@ use crate::base::digest::Digest;
 /// What `Export::has_settings` stands for, in messages.
 pub const SETTINGS: &str = "the shield's lists and policy";
 
-/// The problem that a host reports while its import waits for the vault.
+/// The problem that a host reports while its import waits for a sealed vault, one that is locked until an
+/// operator enters its passphrase.
 pub const AWAITS_UNSEALING: &str = "the vault is sealed since the restart. To unseal it, POST \
     {\"passphrase\": \"...\"} to /api/v1/vault/unseal on that database";
 
-/// One run of the database.
+/// Identifies one process of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
     /// The process ID and the start time in clock ticks.
     pub id: (u32, u64),
     pub started_unix_ms: u64,
-    /// A service can get the same `id` in two boots. `None` if the boot is unknown.
+    /// The ID of the host's boot, or `None` if it is unknown. It is needed because processes in two boots
+    /// can have the same `id`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Digest>,
 }
 
 impl Run {
+    /// Whether both are the same process. If either boot is unknown, `id` alone decides.
     pub fn is_same_as(&self, other: Self) -> bool {
         self.id == other.id && !self.is_from_another_boot(other.boot)
     }
@@ -59,10 +63,10 @@ impl Run {
 pub struct MemoryState {
     /// The running process, if there is one.
     pub run: Option<Run>,
-    /// When any process last changed its secrets. `None` if it had none afterwards.
+    /// When the vault's file was last written, by any process. `None` if the file holds no secrets.
     pub written_unix_ms: Option<u64>,
-    /// When a process stored a vault without secrets. `None` if the file has some, is missing, is torn
-    /// or is older than the daemon.
+    /// When the vault's file was written without any secret. `None` if the file has secrets, is missing
+    /// or is cut off, or if it was written before the daemon started.
     pub emptied_unix_ms: Option<u64>,
 }
 
@@ -73,25 +77,28 @@ pub enum ExportMode {
     Probe,
     /// Overwrites the existing export.
     Replace,
-    /// Also keeps what only the existing export has, because that has not been imported.
+    /// Adds to the existing export. This is used while that export has not been imported, because it then
+    /// holds secrets that the running process lacks.
     Merge,
 }
 
-/// What clients were doing to the secrets at the export before a stop. The database still serves
-/// them for a moment after it.
+/// Whether clients were changing secrets during the last export before a stop. The database still serves
+/// clients for a moment after that export, so busy clients may have made a change that the export lacks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Activity {
     /// Two consecutive exports found the same secrets.
     Quiet,
-    /// They were changing secrets, or the host had no time to rule that out.
+    /// Clients were changing secrets, or the host had no time to rule that out.
     Busy,
 }
 
 /// What an export holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Export {
+    /// The number of secrets.
     pub secrets: u64,
-    /// The shield's lists or policy. Losing them needs no consent.
+    /// The export has shield settings that differ from the defaults. Unlike secrets, these may be lost
+    /// without an operator's consent.
     pub has_settings: bool,
 }
 
@@ -99,7 +106,8 @@ pub struct Export {
 #[derive(Debug, Clone, Default)]
 pub struct Exported {
     pub export: Export,
-    /// What the process holds and the export does not.
+    /// The data that the process holds but that could not be exported, and that a stop would therefore
+    /// lose.
     pub left: Vec<Loss>,
     /// Why the process's current shield settings are not in the export.
     pub settings_refusal: Option<DataError>,
@@ -118,12 +126,14 @@ impl MemoryState {
         }
     }
 
+    /// Returns when the vault's file was written with secrets, if that happened since `run` started.
     fn written_since_start_of(&self, run: Run) -> Option<u64> {
         self.written_unix_ms
             .filter(|at_ms| *at_ms >= run.started_unix_ms)
     }
 
-    /// Whether a process that ran before the current one has deleted its last secret since this time.
+    /// Whether the vault's last secret was deleted between `unix_ms` and the start of the running
+    /// process, and therefore by an earlier process.
     fn was_emptied_since(&self, unix_ms: u64) -> bool {
         let next_start_ms = self.run.map_or(u64::MAX, |it| it.started_unix_ms);
         let period = unix_ms..next_start_ms;

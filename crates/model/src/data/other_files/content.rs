@@ -10,11 +10,12 @@ use serde_json::{Map, Value};
 
 use crate::base::digest::Digest;
 
-/// A file up to this size may be only a header, a timestamp or a compressed empty list.
+/// A file up to this size may hold no records: only a format's header, a timestamp or a compressed empty
+/// list.
 const HEADER_BYTES_MAX: u64 = 48;
 /// A new format or a compaction may shrink a file by up to this factor without losing data.
 const LAYOUT_FACTOR: u64 = 4;
-/// The same for better compression of a binary file whose format otherwise looks unchanged.
+/// Better compression may shrink a binary file by up to this factor without losing data.
 const CODEC_FACTOR: u64 = 10;
 
 /// A file's size, and the summary of its data.
@@ -27,7 +28,7 @@ pub struct Content {
 /// The summary of a file's data. Two files with equal measures are assumed to hold the same data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Measure {
-    /// No bytes, only zeros, or JSON that has nothing but a header.
+    /// The file has no bytes, has only zero bytes, or is JSON that holds no data. See `measure_object`.
     Empty,
     /// `fields` counts the scalars directly in the outermost object. They are not hashed, because
     /// one may be the time of the save. `values` counts the nested scalars, and `checksum` sums
@@ -37,7 +38,7 @@ pub(super) enum Measure {
         values: u64,
         checksum: u64,
     },
-    /// Any other format. `first_byte` stands for the format's magic number.
+    /// A format other than JSON. `first_byte` serves as the format's magic number.
     Opaque {
         first_byte: u8,
         bytes: u64,
@@ -53,7 +54,8 @@ impl Content {
             Ok(Value::Object(object)) => measure_object(&object),
             Ok(array @ Value::Array(_)) => measure_json(0, vec![&array]),
             _ if text.iter().all(|byte| *byte == 0) => Measure::Empty,
-            // So small a file may be a timestamp that changes at each save, so only its size counts.
+            // Such a small file may be a timestamp that changes at each save, so only its size is
+            // recorded.
             _ if bytes <= HEADER_BYTES_MAX => return Self::opaque(0, bytes, 0),
             _ => {
                 let byte_sum = text.iter().copied().map(u64::from).sum();
@@ -77,8 +79,8 @@ impl Content {
         self.measure == Measure::Empty
     }
 
-    /// Whether the file has lost its data, because its `later` content is too small to hold that
-    /// data in any form. A doubtful case is not a loss.
+    /// Whether the file has lost its data, because its `later` content is too small to hold that data in
+    /// any form. A doubtful case does not count as a loss.
     pub(super) fn collapses_to(self, later: Self) -> bool {
         let shrinks_by = |factor| later.bytes.saturating_mul(factor) < self.bytes;
         match (self.measure, later.measure) {
@@ -90,7 +92,8 @@ impl Content {
                     values: remaining, ..
                 },
             ) => remaining * LAYOUT_FACTOR < values,
-            // Compression cannot explain a file that has become JSON, or that is as small as a header.
+            // A file that has become JSON, or that is now as small as a header, has not merely been
+            // compressed better. The stricter `LAYOUT_FACTOR` therefore applies to these two cases.
             (Measure::Opaque { .. }, Measure::Json { .. }) => shrinks_by(LAYOUT_FACTOR),
             _ if later.bytes <= HEADER_BYTES_MAX => shrinks_by(LAYOUT_FACTOR),
             // Another first byte suggests another format, whose size cannot be compared.
@@ -111,14 +114,16 @@ fn measure_object(object: &Map<String, Value>) -> Measure {
     let members = object.values().filter(|it| !it.is_null());
     let (collections, mut scalars): (Vec<_>, Vec<_>) =
         members.partition(|it| it.is_object() || it.is_array());
-    // Numbers beside a collection are a header and not data, so `{"ledgers":{},"clock":1}` is empty.
+    // If the object has arrays or objects as members, those hold its data. Numbers beside them are taken
+    // to be metadata, so `{"ledgers":{},"clock":1}` counts as empty.
     if !collections.is_empty() {
         scalars.retain(|it| !it.is_number());
     }
     measure_json(scalars.len() as u64, collections)
 }
 
-/// Counts and hashes the scalars that are nested in `pending`. `fields` is `Measure::Json::fields`.
+/// Counts and hashes the scalars that are nested in `pending`. `fields` is the number of scalars directly
+/// in the file's outermost object.
 fn measure_json(fields: u64, mut pending: Vec<&Value>) -> Measure {
     let mut values = 0;
     let mut checksum = 0u64;

@@ -1,10 +1,14 @@
 //! Compares two readings, to find the data that the later one lacks.
 //!
-//! A `Reading` has the record counts that one database binary reported. They are grouped by
-//! *model*, a kind of data such as `sql`, and then by *item*, such as a table. A file is *unread*
-//! if the binary got no record from it.
+//! A `Reading` has the record counts that one database binary reported. They are grouped by *model*, a
+//! kind of data such as `sql`, and then by *item*, such as a table. The count of an *approximate* model
+//! can fall without a loss, because its records expire or reach the disk late.
 //!
-//! Every method that returns losses is called on the reference: `before.losses(after)`.
+//! For some models, the host also checks the counts against the data files. A file is *unread* if the
+//! binary got no record from it. `unread_files` has an entry, possibly empty, for each model that was
+//! checked in this way.
+//!
+//! Every method that returns losses is called on the earlier reading: `before.losses(after)`.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +17,7 @@ use super::{Amount, Count, Loss, Reading, merge, models_of};
 use crate::data::fingerprint::{Content, Fingerprint};
 
 impl Reading {
-    /// Returns the `loss` of each model that has one.
+    /// Returns one `Loss` for each model of which `later` lacks records.
     pub fn losses(&self, later: &Self) -> Vec<Loss> {
         let models = self.models.keys();
         models.filter_map(|model| self.loss(model, later)).collect()
@@ -22,10 +26,10 @@ impl Reading {
     /// Returns the records of one model that `later` lacks, or `None` if none are known to be
     /// missing.
     ///
-    /// Each item is compared separately, so growth in one table does not hide a loss in another. A
-    /// model that `later` fails to serve is lost as a whole.
+    /// Each item is compared separately, so growth in one table does not hide a loss in another. If the
+    /// later binary refused the requests for a model, all of that model's records count as lost.
     pub fn loss(&self, model: &str, later: &Self) -> Option<Loss> {
-        // The host did not ask for this model, so its absence proves nothing.
+        // The host did not try to count this model in `later`, so its absence proves nothing.
         if later.has_skipped(model) {
             return None;
         }
@@ -40,14 +44,15 @@ impl Reading {
         let mut items = Vec::new();
         for (name, &count) in before {
             let remaining = later.count(model, name).unwrap_or(0);
-            // The records of an approximate model expire or reach the disk late.
+            // An item of an approximate model may lose up to half of its records.
             let tolerated = if is_approximate { count / 2 } else { 0 };
             if count.saturating_sub(remaining) > tolerated {
                 missing += count - remaining;
                 items.push(name.clone());
             }
         }
-        // Records with a TTL are not in the counts, so they are checked separately.
+        // Records with a time to live (TTL) are counted apart from the items. They count as lost only if
+        // all of them have vanished too early, and are then reported under the name `EXPIRING_ITEM`.
         if let Some(dropped) = self.dropped_expiring(model, later) {
             missing += dropped;
             total += dropped;
@@ -62,9 +67,12 @@ impl Reading {
         (missing > 0).then(|| Loss::new(model, amount))
     }
 
-    /// Returns only the losses in `later` that clients cannot have caused: newly unread files, and
-    /// models that have become empty without files that confirm it. A lower count alone proves nothing,
-    /// because clients delete records.
+    /// Returns only the losses in `later` that clients cannot have caused. A lower count alone proves
+    /// nothing, because clients delete records. Two cases remain:
+    ///
+    /// - A file has become unread.
+    /// - A model has lost all of its records, and its files were not checked, so nothing shows that
+    ///   clients emptied it. Approximate models are exempt.
     pub fn damaged_by(&self, later: &Self) -> Vec<Loss> {
         let has_vanished = |Loss { model, .. }: &Loss| {
             // If the files were compared with the counts, `unread_by` judges the model instead.
@@ -75,7 +83,8 @@ impl Reading {
         merge(vanished.collect(), self.unread_by(later))
     }
 
-    /// Returns a loss for each model that has `files_unread_by` the `later` reading.
+    /// Returns a loss for each model with files that are unread in `later`, but were not unread in this
+    /// reading.
     pub fn unread_by(&self, later: &Self) -> Vec<Loss> {
         let loss = |model: &String| Loss::of_files(model, self.files_unread_by(model, later));
         later.unread_files.keys().filter_map(loss).collect()
@@ -93,8 +102,8 @@ impl Reading {
         self.unread_files.contains_key(model) && earlier.files_unread_by(model, self).is_empty()
     }
 
-    /// Returns the models in which `later` has other IDs or values. Only the models that have
-    /// fingerprints (hashes of their records) in both readings are compared.
+    /// Returns a loss for each model in which `later` has records with other IDs or values. Only the
+    /// models that have fingerprints (hashes of their records) in both readings are compared.
     pub fn changed_values(&self, later: &Self) -> Vec<Loss> {
         let loss = |(model, before): (&String, &Content)| {
             let items = changed_items(before, later.contents.get(model)?);

@@ -1,8 +1,12 @@
 //! Compares a restarted database with what it should hold, before its node returns to rotation.
 //!
-//! Records are counted by *model* (a kind of data) and *item* (a table or collection). A lower count
-//! keeps the node out of rotation only if that helps: clients cannot explain it, and a rollback may
-//! still recover the records. Any other loss becomes a *finding*, a note for the operator.
+//! Records are counted by *model* (a kind of data) and *item* (a table or collection). A `Reading` is one
+//! such count of a database. A lower count keeps the node out of rotation only if that helps: clients
+//! cannot explain it, and a rollback may still recover the records. Any other loss becomes a *finding*, a
+//! note for the operator.
+//!
+//! To learn what a rollback would recover, the host can make a *control run*: it starts the old binary in
+//! a sandbox, on the copy of the data that the rollback would restore, and counts the records.
 //!
 //! `procedure::comparison` gathers the counts, and calls `judge`.
 
@@ -13,26 +17,29 @@ use aegis_updates_model::data::{
     Amount, CopyId, Finding, Loss, LossCause, LostData, Reading, merge, models_of,
 };
 
-/// What some models should hold.
+/// What a group of models should hold. Models that were restored from different copies form separate
+/// groups.
 pub(crate) struct Expected {
     /// Their counts before the restart, or in the copy from which they were restored.
     pub reading: Reading,
     pub basis: Basis,
     /// The copy of the data that a rollback would restore, and the binary that would read it.
     pub source: Option<(CopyId, Digest)>,
-    /// What a rollback would recover: the counts that this binary reads from that copy now. `None`
-    /// unless such a control run was needed and conclusive.
+    /// The counts of the control run on `source`. `None` if no control run was needed, or if it was
+    /// inconclusive.
     pub control: Option<Reading>,
 }
 
 /// Whether clients could have changed the data since the expected counts were taken.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Basis {
-    /// No client could reach the database since, so a lower count means missing records.
+    /// No client could reach the database since the count, so a lower count means missing records.
     Exact,
-    /// The node has been out of rotation since, but a direct client may have deleted records.
+    /// The node has been out of rotation since the count, but a client that bypasses the load balancer
+    /// may have deleted records.
     Drained,
-    /// The node has served since, so a lower count means nothing. Only damaged files count.
+    /// The node has served since the count, so a lower count means nothing. Only damage that no client
+    /// can cause is a loss.
     Old,
 }
 
@@ -41,8 +48,9 @@ pub(crate) enum Basis {
 pub(crate) struct Tolerance {
     /// The operator has accepted a loss in these models for the binary that now runs.
     pub accepted: BTreeSet<String>,
-    /// The same for any attempt of this restart, such as the update that is being rolled back. That
-    /// consent excuses only a loss that can no longer be undone.
+    /// The operator has accepted a loss in these models for any attempt of this restart, such as the
+    /// update that is now being rolled back. That consent excuses only a loss that can no longer be
+    /// undone.
     pub accepted_earlier: BTreeSet<String>,
     /// No file ever held these models, so keeping the node out would not bring them back.
     pub unrecoverable: BTreeSet<String>,
@@ -59,25 +67,26 @@ pub(crate) struct Verdict {
 enum Meaning {
     /// The operator has accepted the loss.
     Accepted,
-    /// Expiry or clients explain it.
+    /// The records have expired, or clients were seen to change them.
     Explained,
     /// The records were in no file, and ended with the previous process.
     NeverStored,
     /// The restart has lost records that a rollback would not recover either.
     LostForGood,
-    /// A client may have deleted the records, but none was seen to.
+    /// A client may have deleted the records, but the host saw no sign of that.
     Unexplained,
     /// The records are missing, and a rollback may recover them.
     Missing,
 }
 
-/// Compares the `actual` counts of the restarted database with each part of what is `expected`.
+/// Compares the `actual` counts of the restarted database with each group of models in `expected`.
 pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
     let mut missing = Vec::new();
     let mut findings = Vec::new();
     for part in expected {
         // Damage is what no client can cause: a file that yields no record, or a vanished model.
         let mut damage = part.reading.damaged_by(actual);
+        // `actual` covers every model, so ignore the damage in models of other groups.
         damage.retain(|loss| part.reading.models.contains_key(&loss.model));
         let damaged = models_of(&damage);
         let losses = match part.basis {
@@ -104,6 +113,8 @@ pub(crate) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
     Verdict { missing, findings }
 }
 
+/// Decides what one `loss` in the group `part` means. `is_damaged` is true if the model has damage that
+/// no client can cause.
 fn interpret(
     loss: &Loss,
     is_damaged: bool,
@@ -121,13 +132,16 @@ fn interpret(
     // A client with access can delete records, but cannot remove a model or damage a file.
     let may_be_clients = part.basis != Basis::Exact && is_served && !is_damaged;
 
+    // A rollback cannot bring back records that were in no file. But if the model is not served at all,
+    // the release itself may be broken, so the rules below apply.
     if is_served && tolerance.unrecoverable.contains(model) {
         return match was_accepted {
             true => Meaning::Accepted,
             false => Meaning::NeverStored,
         };
     }
-    // Keeping the node out of rotation would recover nothing, so only the report is left to choose.
+    // A rollback would recover none of the records, so the node may serve. What remains is to choose how
+    // the loss is reported.
     if is_served && part.is_final(loss, actual) {
         return if !is_damaged && is_explained(loss, &part.reading, actual) {
             Meaning::Explained
@@ -139,6 +153,7 @@ fn interpret(
             Meaning::LostForGood
         };
     }
+    // A rollback may recover the records, so the node stays out unless clients may have deleted them.
     if !may_be_clients {
         Meaning::Missing
     } else if is_changing(loss, [&part.reading, actual]) {
@@ -148,8 +163,9 @@ fn interpret(
     }
 }
 
-/// Returns a finding that names the tables or collections of a final loss, because `LostData` names only
-/// the model. A model without such parts has one item of its own name, and needs none.
+/// Returns a finding that names the tables or collections of a loss that is `LostForGood`. The main
+/// finding, `LostData`, names only the model. Returns `None` for a model without tables or collections,
+/// whose only item has the model's own name.
 ///
 /// The records are marked as unsaved, because the files from before the restart lack them too.
 fn name_unsaved_items(mut loss: Loss) -> Option<Finding> {
@@ -166,8 +182,8 @@ fn is_changing(loss: &Loss, readings: [&Reading; 2]) -> bool {
     loss.all_items(|model, item| readings.iter().any(|it| it.is_changing(model, item)))
 }
 
-/// Whether a lower count is explained by a request that outlasted the earlier count, by expiry, or by
-/// clients that were seen to write.
+/// Whether a lower count has a harmless explanation: a client's request was still running during the
+/// earlier count, the records can expire, or clients were seen to write.
 pub(crate) fn is_explained(loss: &Loss, before: &Reading, after: &Reading) -> bool {
     before.has_running_request
         || loss.all_items(|model, item| before.may_expire(model, item))
@@ -178,6 +194,7 @@ impl Expected {
     /// Whether a rollback would recover none of these records.
     fn is_final(&self, loss: &Loss, actual: &Reading) -> bool {
         let model = &loss.model;
+        // True if the restarted database reads records from every file from which `other` read any.
         let reads_same_files = |other: &Reading| other.files_unread_by(model, actual).is_empty();
         if let Some(control) = &self.control
             && control.items(model).is_some()
@@ -185,7 +202,8 @@ impl Expected {
             return control.loss(model, actual).is_none() && reads_same_files(control);
         }
         // Without a control run, a rollback to `source` must be assumed to recover the records. If there
-        // is no source, expiry alone must not fail the node.
+        // is no source, the loss is final only if expiry could explain it, so that expired records do not
+        // fail the node.
         self.source.is_none()
             && loss.all_items(|model, item| self.reading.may_expire(model, item))
             && reads_same_files(&self.reading)

@@ -1,11 +1,13 @@
 //! Finds the SQL tables whose renaming a restart would undo.
 //!
-//! Aegis saves a renamed table under its old name, so after a restart it is gone under its new one.
-//! A comparison of row counts misses that if the table is empty, or if the files hold a table of the
-//! new name with equally many rows. `unsaved` therefore adds this check.
+//! Aegis saves a renamed table under its old name, so after a restart the table is missing under its new
+//! name. The module `unsaved` finds most such losses by comparing row counts. It misses a renamed table
+//! that is empty, or whose new name belongs to a stored table with equally many rows. For those cases it
+//! calls `suspects`, `confirm` and `add_to`, in that order.
 //!
-//! A *reading* holds the row counts that one binary reported, and fingerprints (hashes) of the rows
-//! of small tables. `live` comes from the running database, and a *trial* reads a copy of its files.
+//! A *reading* holds the row counts that one binary reported, and fingerprints (hashes) of the rows of
+//! small tables. The reading `live` comes from the running database. The reading `trial` comes from a
+//! binary that was started on a copy of the files, and so shows what a restart would load.
 
 use aegis_updates_model::data::{Amount, Loss, Objection, Reading};
 use aegis_updates_model::plans::data_policy::SQL;
@@ -13,8 +15,9 @@ use aegis_updates_model::plans::data_policy::SQL;
 use super::facts::Facts;
 use super::questions::{Question, Stop};
 
-/// Returns the live tables that seem to be stored under another name: the empty ones that the trial
-/// lacks, and those whose rows it found only in another table.
+/// Returns the live tables that seem to be stored under another name. Such a table is either empty and
+/// missing from `trial`, or `trial` has as many rows under its name but has its actual rows in another
+/// table.
 pub(super) fn suspects(live: &Reading, trial: &Reading) -> Vec<String> {
     let Some((live_tables, stored_tables)) = live.items(SQL).zip(trial.items(SQL)) else {
         return Vec::new();
@@ -38,11 +41,14 @@ pub(super) fn suspects(live: &Reading, trial: &Reading) -> Vec<String> {
     live_tables.keys().filter(seems_renamed).cloned().collect()
 }
 
-/// Returns the suspect `tables` that stay unchanged until the database has saved again. If a table
-/// changes, clients may explain why the files differ from it.
+/// Returns those of the suspect `tables` that stay unchanged until the database has next saved its files.
+/// A table that changes is dropped, because recent writes of clients may explain why the files differ
+/// from it.
 ///
-/// Returns `Stop::Ask` while the host has yet to count again or to await the save. The decision is
-/// then repeated with the answer, and after a save also with new trials.
+/// This function performs no I/O. It needs two further readings of the live database: an immediate
+/// recount, and a count after the next save. If `facts` lacks one, it returns `Stop::Ask`. The host then
+/// takes that reading, adds it to `facts.answers` and runs the whole check again. After a save, the host
+/// also takes a new `trial` reading.
 pub(super) fn confirm(
     facts: &Facts,
     live: &Reading,
@@ -65,7 +71,8 @@ pub(super) fn confirm(
     Ok(tables)
 }
 
-/// Adds the rows of `tables` to the SQL entry of `losses`, which it creates if necessary.
+/// Records the rows of the renamed `tables` as lost. They are added to the SQL entry of `losses`, which
+/// is created if necessary.
 pub(super) fn add_to(losses: &mut Vec<Loss>, live: &Reading, tables: Vec<String>) {
     if tables.is_empty() {
         return;

@@ -5,11 +5,20 @@
 //! |---|---|---|
 //! | A restart has been verified | `expire_unusable` | Copies that no rollback can use |
 //! | Periodically | `expire_copies` | Copies that have aged for seven days |
-//! | The disk has no room for a new copy | `check_room` | *Spare* copies, which nothing needs or protects |
+//! | The disk has no room for a new copy | `check_room` | Spare copies |
 //!
-//! `records::retention` defines which copies are spare, protected or held. A `--back-up-data` copy
-//! (`CopyKind::WholeDirectory`) needs extra care: a rollback to its binary restores all of it and
-//! discards the later writes, so an outdated one must not remain.
+//! A copy ages only after its plan has ended. The host's stored `records` put each copy in one of three
+//! classes:
+//!
+//! - A *held* copy never expires. It has records that were reported lost, or is the whole copy that a
+//!   rollback would restore.
+//! - A *protected* copy stays until it expires. It precedes the latest update or a crash, or a restore
+//!   has used or made it.
+//! - Any other copy is *spare*.
+//!
+//! A *whole copy* (`CopyKind::WholeDirectory`) is one that `roll --back-up-data` has made. It needs extra
+//! care: a rollback to its binary restores all of it and discards the later writes, so an outdated one
+//! must not remain.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, DataError, Retained, newest};
@@ -19,12 +28,13 @@ use super::step::Step;
 use crate::data::decision::{Reachable, expiry};
 use crate::data::records::Restart;
 
-/// Fails unless this many copies fit, if necessary in place of the spare ones.
+/// Fails unless the disk has room for this many further copies. Deletes the spare copies if it is too
+/// full.
 pub async fn check_room(host: &mut impl DataHost, copies: u64) -> Result<(), DataError> {
     Step::load(host).await?.check_room(copies, None).await
 }
 
-/// Returns the `--back-up-data` copy that a rollback to this binary restores.
+/// Returns the whole copy that a rollback to this binary restores.
 pub async fn whole_copy_of(
     host: &mut impl DataHost,
     binary: Digest,
@@ -32,8 +42,8 @@ pub async fn whole_copy_of(
     Ok(newest(&host.copies().await?, CopyKind::WholeDirectory, binary).cloned())
 }
 
-/// Deletes the `--back-up-data` copies that no rollback can use, while the binary `good` is
-/// running. That includes its own copy: the current data is valid for it, and a restore would
+/// Deletes the whole copies that no rollback can use while the binary `good` is running. That includes
+/// the whole copy of `good` itself: the current data is valid for that binary, and a restore would
 /// discard newer writes.
 pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Result<(), DataError> {
     let mut copies = host.copies().await?;
@@ -44,6 +54,8 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
         is_irreversible: false,
     };
     for copy in expiry::unusable(&copies, reachable, &Retained::new()) {
+        // Check again before each deletion. A restart may need the copy, an interrupted restore may have
+        // left mixed files that it repairs, or `good` may have stopped.
         let records = host.load().await?;
         let is_needed = records.needs(&copy) || records.is_half_restored();
         if !is_needed && host.observe_process().await? == Process::Running(good) {
@@ -54,8 +66,11 @@ pub async fn retire_whole_copies(host: &mut impl DataHost, good: Digest) -> Resu
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Fails unless this many copies fit, if necessary in place of the spare ones.
-    /// `source` is the copy that the task restores. It stays, although no restart refers to it yet.
+    /// Fails unless the disk has room for this many further copies. Deletes the spare copies if it is too
+    /// full.
+    ///
+    /// `source` is a copy that is about to be restored. It is never deleted, although it may still count
+    /// as spare.
     pub(super) async fn check_room(
         &mut self,
         copies: u64,
@@ -69,8 +84,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Deletes the copies that were converted for an older binary, and that no restore needs. A
-    /// failure is ignored, because the next restart deletes any that remain.
+    /// Deletes the copies that hold data converted into an older binary's format, unless a restore needs
+    /// them. A failure is ignored, because the next restart deletes any that remain.
     pub(super) async fn delete_conversions(&mut self) {
         for copy in self.host.copies().await.unwrap_or_default() {
             if copy.id.is_converted() && !self.records.needs(&copy.id) {
@@ -92,8 +107,8 @@ impl<H: DataHost> Step<'_, H> {
         Ok(!copies.is_empty())
     }
 
-    /// Deletes the copies that newer ones have replaced, now that `restart` has ended with `running`
-    /// verified.
+    /// Deletes the copies that no rollback can use, now that `restart` has ended and the binary `running`
+    /// has passed its checks. First updates which copies are held or protected.
     pub(super) async fn expire_unusable(
         &mut self,
         restart: &Restart,
@@ -106,18 +121,20 @@ impl<H: DataHost> Step<'_, H> {
             is_irreversible: task.is_irreversible && running == task.target,
         };
         let mut copies = self.host.copies().await?;
+        // An irreversible update has no rollback, so the copy from before it loses its protection.
         if reachable.is_irreversible {
             self.records.record_update_copy(None);
         }
-        // The binary or all of the data has changed, so a rollback now needs another
-        // `--back-up-data` copy.
+        // If the binary or all of the data has changed, a rollback now needs another whole copy. After an
+        // update, only the whole copy of the rollback target is held. After a rollback, the next target
+        // is unknown (`None`), so all whole copies are held.
         if running != restart.origin().binary || restart.restores_backup() {
             let target = task.rollback_target.filter(|_| restart.is_update(running));
             self.records.record_rollback_target(&copies, target);
         }
-        // Keep the copy that `--restore-copy` named, so that an operator can restore more kinds of
-        // data from it. A `--back-up-data` copy is not kept, because a rollback would restore it
-        // when it is outdated.
+        // Protect the copy that `--restore-copy` named, so that an operator can restore more kinds of
+        // data from it. A whole copy is not protected, because a later rollback would restore it although
+        // it is outdated.
         let is_source = |it: &&CopyInfo| {
             task.policy.restore_copy.as_ref() == Some(&it.id) && it.kind != CopyKind::WholeDirectory
         };
@@ -125,7 +142,7 @@ impl<H: DataHost> Step<'_, H> {
             self.records
                 .retain_replaced(&source.id, self.host.unix_ms());
         }
-        // A failed deletion must not lose these changes.
+        // Store the changes to the records first, so that a failed deletion cannot lose them.
         self.store().await?;
         for id in expiry::unusable(&copies, reachable, self.records.retained()) {
             self.expire(&id, &mut copies).await?;
@@ -134,8 +151,8 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// Deletes the copy that was kept only in case the new process crashed during its plan. It
-    /// stays if the process did crash, or if it holds lost records.
+    /// At the end of a plan, deletes the copy that `expire` has kept only in case the new process
+    /// crashed. The copy stays if the process did crash, or if the copy holds lost records.
     pub(super) async fn expire_watched(&mut self, id: &CopyId) -> Result<(), DataError> {
         let mut copies = self.host.copies().await?;
         if !self.records.retained().contains_key(id) {
@@ -149,7 +166,8 @@ impl<H: DataHost> Step<'_, H> {
     /// protected. The latest restart's copy also stays until the plan ends, because a crash of the
     /// new process could still damage the live files.
     async fn expire(&mut self, id: &CopyId, copies: &mut Vec<CopyInfo>) -> Result<(), DataError> {
-        // A rollback would restore an outdated `--back-up-data` copy.
+        // Neither exception applies to a whole copy, because a rollback would restore it although it is
+        // outdated.
         let may_stay = copies
             .iter()
             .any(|copy| copy.id == *id && copy.kind != CopyKind::WholeDirectory);
@@ -162,10 +180,12 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Ages the copies by `elapsed_ms`. Unless they `are_needed` by an open plan or an unhealthy node,
-/// also deletes those that have expired, and the spare ones if no further copy would fit.
+/// Adds `elapsed_ms` to the age of the copies. Then deletes those that have expired, and the spare ones
+/// if no further copy would fit. Deletes nothing during a restart, or if `are_needed` is set because a
+/// plan is open or the node is unhealthy.
 ///
-/// This forgets no copy, because the list is also empty while the data's file system is not mounted.
+/// The records keep their entries for copies that the host no longer lists. The list is also empty while
+/// the data's file system is not mounted, and the copies would then lose their protection.
 pub async fn expire_copies(
     host: &mut impl DataHost,
     elapsed_ms: u64,
@@ -175,7 +195,7 @@ pub async fn expire_copies(
     let copies = step.host.copies().await?;
     let is_idle = !are_needed && step.records.restart().is_none();
     step.records.add_age(&copies, elapsed_ms, is_idle);
-    // A failure must not prevent the deletions that follow it, least of all on a full disk.
+    // Continue if the records cannot be stored. The disk may be full, and the deletions below free space.
     let mut result = step.store().await;
     if !is_idle {
         return result;

@@ -11,7 +11,8 @@
 //! | After the stop | `check_after_stop` | The other files that a rollback or a restore would lose |
 //! | After the start | `check_after_start` | The other files that an update has emptied |
 //!
-//! The *origin* is the state before the restart: the last verified binary, its counts, and its copy.
+//! The *origin* is the state before the restart: the last verified binary, its record counts, and the
+//! copy of its files. A *fence* is a period in which clients are shut out.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -29,11 +30,14 @@ use crate::data::evidence::{collapsed, filled_entries};
 use crate::data::records::Restart;
 
 impl<H: DataHost> Step<'_, H> {
-    /// Whether the pending rollback to `binary` must be decided again.
+    /// Whether the decision about which files the rollback to `binary` restores, made before the stop,
+    /// must be made again.
     ///
-    /// The models `in_other_files` came with later database versions, so the old binary may lack them. If
-    /// the process could not be counted, the decision did not see their unsaved records. It is out of date
-    /// if their files now differ from the old binary's copy.
+    /// Later database versions introduced the models in `Layout::in_other_files`, so the old binary may
+    /// not support them. If the running database could not be counted, the decision did not see the
+    /// records of these models that were still unsaved. The stop has saved them now. The decision is
+    /// therefore out of date if the files of these models differ from the copy that was made before the
+    /// update.
     pub(super) async fn has_unseen_records(&mut self, binary: Digest) -> Result<bool, DataError> {
         // `Planned` means that no binary has started since the origin stopped.
         let Some(restart @ Restart::Planned(_)) = self.records.restart() else {
@@ -54,7 +58,8 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Checks a rollback or a `--restore-copy` against the files that the stopped database has left.
-    /// Returns `start` with any further restores, or refuses it.
+    /// `start` is the earlier decision about what to restore. Returns it with any further restores, or
+    /// refuses the start if other files would be lost.
     pub(super) async fn check_after_stop(
         &mut self,
         task: &DataTask,
@@ -66,16 +71,20 @@ impl<H: DataHost> Step<'_, H> {
             return Ok(start);
         }
         let facts = self.observe(task, process, Sampling::Once).await?;
+        // `answer` runs the pure decision, and has the host gather each further fact that the decision
+        // asks for, such as the result of a trial.
         let (checked, _) = answer(self.host, facts, |it| decide_after_stop(it, &start)).await?;
         Ok(checked)
     }
 }
 
 impl<H: DataHost> Check<'_, H> {
-    /// Returns the loss of the other files that an update has emptied or deleted (`collapsed`).
+    /// Returns the loss of the other files that an update has emptied or deleted. `collapsed` finds them
+    /// by comparing two listings of the files.
     ///
-    /// If no client has had access, it also records the files as a baseline. A rollback uses that to
-    /// distinguish what the new release wrote from what clients wrote.
+    /// If the fence has been up since the origin's copy was made, this also records the current listing
+    /// as a *baseline*: content that the new release wrote without any client. A later rollback may
+    /// discard that content, because no client's data is in it.
     pub(super) async fn check_after_start(&mut self) -> Result<Option<Loss>, DataError> {
         let restart = self.restart;
         if !restart.is_update(self.binary) || restart.restores_backup() {
@@ -90,15 +99,18 @@ impl<H: DataHost> Check<'_, H> {
         let mut now = self.host.other_files(&Files::Live).await?;
         let mut lost = collapsed(&before, &now);
 
-        // A release may empty a file only when it stops, which only a trial shows. One is still due if the
-        // real stop has filled a file or directory that the earlier trials did not cover.
+        // Some releases empty a file only when they stop, which only a trial that also stops them can
+        // show. `covered` lists the files and directories that earlier trials found safe for these two
+        // binaries. Another trial is due if the copy has content in any other. A trial also confirms a
+        // suspected loss.
         let covered = self.records.file_history().cleared(binaries);
         let is_trial_due = !filled_entries(&before).is_subset(&covered)
             && !restart.policy_for(self.binary).skip_rehearsal;
         if !lost.is_empty() || is_trial_due {
             let trial = Trial::with_stops(&copy, &binaries);
             let stops = self.control_trial(&trial).await?.stops;
-            // The first listing may have met a file that was being rewritten.
+            // List the live files again, because the database may have been rewriting one during the
+            // first listing.
             now = self.host.other_files(&Files::Live).await?;
             lost = confirmed_losses(lost, &before, &now, &stops);
         }
@@ -116,11 +128,12 @@ impl<H: DataHost> Check<'_, H> {
     }
 }
 
-/// Returns the files that the new binary is to blame for.
+/// Returns the other files that the new binary has emptied. `suspects` are the files that had content
+/// `before` the restart and seemed empty after it, and `now` is the latest listing of the live files.
 ///
-/// `stops` lists the files after the old and then the new binary ran on a scratch copy of `before`, as far
-/// as that trial got. A suspect file that the old binary empties too is no loss. A file that the new one
-/// empties in the trial is a loss, even if it is still intact `now`.
+/// A trial ran the old and then the new binary on a scratch copy of `before`. `stops` has one listing for
+/// each binary that the trial got as far as stopping. A suspect that the old binary empties too is no
+/// loss. A file that the new binary empties in the trial is a loss, even if it is still intact `now`.
 fn confirmed_losses(
     mut suspects: Vec<String>,
     before: &OtherFiles,

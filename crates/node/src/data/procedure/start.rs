@@ -1,13 +1,14 @@
 //! The step between the stop of a database and the start of the next binary.
 //!
-//! Before the stop, `protect` decided which files to restore, and recorded that as the *pending*
+//! Before the stop, the step `protect` decided which files to restore, and recorded that as the *pending*
 //! decision. Since then, the stop may have saved more records, or a client may have written. This step
 //! keeps that decision or decides again, and then copies the files and runs the restores. A restore thus
-//! discards only the writes that its decision has seen, or that the operator has given up.
+//! discards only writes that the decision took into account, or whose loss the operator has accepted.
 //!
-//! A *fence* is an unbroken period in which clients are shut out. If the fence of the decision is still
-//! up, no client has written since. A *backup* is the copy of the whole data directory that
-//! `roll --back-up-data` makes.
+//! A *fence* is an unbroken period in which clients are shut out. If the fence under which the decision
+//! was made is still up, no client has written since. A *backup* is the copy of the whole data directory
+//! that `roll --back-up-data` makes. A *task* names the binary to start and the losses that the operator
+//! accepts. `records` is the state that the data checks keep on this host.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{
@@ -44,12 +45,13 @@ struct AfterStop {
     is_checked: bool,
     /// The current fence, or `None` if clients can reach the database.
     fence: Option<Fence>,
-    /// The database could not be counted before its stop, and has saved data that the target of its
-    /// rollback may not support.
+    /// The restart is a rollback, and the database could not be counted before its stop. The stop has
+    /// saved data that the decision did not see, and that the old binary may not support.
     has_unseen_records: bool,
 }
 
 impl Next {
+    /// Decides whether the pending decision for `binary` still holds.
     fn of(restart: &Restart, binary: Digest, now: &AfterStop) -> Self {
         let Some(pending) = restart.pending_for(binary).cloned() else {
             return if !now.is_checked {
@@ -66,14 +68,18 @@ impl Next {
         let task = restart.task();
         let is_fenced = is_unbroken(pending.fence.as_ref(), now.fence.as_ref());
         if pending.start.restores_backup {
-            // An operator's consent covers whatever the stop has saved, but not a later client's write.
-            // An automatic rollback (`recovery`) has no consent at all.
+            // Restoring a backup discards all later writes. An operator who has ordered that accepts the
+            // loss of whatever the stop has saved, but not of a write that a client made after the
+            // decision. An automatic rollback (`recovery`) has no operator's consent, so it is always
+            // decided again.
             return match is_fenced && !task.policy.recovery {
                 true => Self::Keep(pending),
                 false => Self::Decide,
             };
         }
-        // Clients stayed out, but the systemd unit's `ExecStop=` command connected, and may have written.
+        // `is_same_hold` means that clients stayed out. If the fence was broken nevertheless, the systemd
+        // unit's `ExecStop=` command has connected, and may have written records that a rollback would
+        // lose.
         let has_unit_connected =
             !is_fenced && is_same_hold(pending.fence.as_ref(), now.fence.as_ref());
         let may_discard_client_writes = !is_fenced && !pending.start.restores.is_empty();
@@ -97,8 +103,8 @@ pub async fn before_start(
     purpose: Purpose<'_>,
 ) -> Result<(), Objection> {
     let mut records = host.load().await?;
-    // Without data checks, a rollback may not have passed through `protect`. It must still restore its
-    // backup, so that is recorded now.
+    // On a node without data checks, a rollback may have skipped `protect`. It must still restore the
+    // binary's backup, so that restore is recorded as the pending decision now.
     if purpose == Purpose::Rollback && records.restart().is_none() && !records.is_checked() {
         let task = DataTask::recovery(binary);
         let copies = host.copies().await?;
@@ -106,7 +112,8 @@ pub async fn before_start(
             records.plan_whole_restore(&task, &copy, None);
         }
     }
-    // A host can also change the binary without `protect`, when it recovers without a plan.
+    // A host that rolls back automatically outside a plan also skips `protect`. Such a restart shows only
+    // in that `binary` is not the `writer`, the binary that wrote the data.
     let changes_binary = records.is_checked() && records.writer() != Some(binary);
     let is_restart = records.restart().is_some() || changes_binary;
     let makes_backup = matches!(purpose, Purpose::BackedUpUpdate(..));
@@ -119,19 +126,20 @@ pub async fn before_start(
     }
     let mut step = Step { host, records };
     if is_restart {
-        // Record what ended with the process, and whether it saved. This comes first, because a restore
-        // replaces the files that show both.
+        // Record which secrets were lost with the old process, and whether that process saved its data.
+        // This comes first, because a restore replaces the files that show both.
         step.note_exit().await?;
         step.check_save().await;
         step.finish_restores().await?;
         step.prepare_files(binary, process, purpose).await?;
-        // Without data checks there is nothing to verify, so the restart ends here, unless the files
-        // still need their repair.
+        // Without data checks there is nothing to verify, so the restart ends here. It stays open only if
+        // an interrupted restore has left a mix of old and new files, which a later restore must repair.
         if !step.records.is_checked() && !step.records.is_half_restored() {
             step.records.drop_restart();
             step.store().await?;
         }
     }
+    // Make the backup. `owner` is the binary whose rollback will restore it.
     if let Purpose::BackedUpUpdate(id, owner) = purpose {
         step.ensure_whole_copy(id, owner).await?;
     }
@@ -139,7 +147,8 @@ pub async fn before_start(
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Settles on a decision for `binary`, and carries it out or records its refusal.
+    /// Keeps or renews the decision for `binary`, and then copies and restores the files. If the decision
+    /// refuses the start, records the reason and returns it as the error.
     async fn prepare_files(
         &mut self,
         binary: Digest,
@@ -156,11 +165,11 @@ impl<H: DataHost> Step<'_, H> {
         // the task of an automatic rollback, which accepts no loss.
         let task = restart.map(Restart::task).filter(|it| it.target == binary);
         let task = task.cloned().unwrap_or(DataTask::recovery(binary));
-        // An interrupted run of this step may already have made its copy. That copy was made after the
-        // stop, and no binary has run since, so it is reused.
+        // `save` names the copy of the files that this step makes before the start. An interrupted
+        // attempt may have made that copy already. No binary has run since, so the copy is reused.
         let save = restart.and_then(|it| it.pending_for(binary)?.save.clone());
         let next = restart.map_or(Next::Decide, |restart| Next::of(restart, binary, &now));
-        // `fence` is the one under which the restores were decided.
+        // `fence` is the fence that was up when the restores were decided.
         let (decided, fence) = match next {
             Next::StartUnprotected => return Ok(()),
             Next::StartAgain => {
@@ -183,28 +192,34 @@ impl<H: DataHost> Step<'_, H> {
             .await
     }
 
-    /// Decides on the stopped database's files. The inner result is the decision, whose refusal the caller
-    /// records for `status`. The outer error means that the facts could not be gathered.
+    /// Decides again which files to restore, now that the database has stopped. The inner error is a
+    /// refusal of the start, which the caller records for `status`. The outer error means that the facts
+    /// could not be gathered.
     async fn decide_again(
         &mut self,
         task: &DataTask,
         process: Process,
     ) -> Result<Result<Start, Objection>, DataError> {
+        // If the restore of a backup was interrupted, only a task that completes it may proceed.
         if let Err(objection) = self.require_repair(task).await {
             return Ok(Err(objection));
         }
         let facts = self.observe(task, process, Sampling::Once).await?;
+        // `answer` runs the pure function `decide`, and has the host gather each further fact that it
+        // asks for.
         let decided = answer(self.host, facts, decide).await;
-        // Findings are only notes for the operator: a loss without consent was refused above. `protect`
-        // has returned the notes of a planned task, so these would repeat them with other figures.
-        // `verify` still reports the restored models and any count that is lower than expected.
+        // Drop the decision's findings, which are only notes for the operator: `decide` refuses any loss
+        // that lacks consent. `protect` has already reported its notes, and these would repeat them with
+        // other figures. After the start, `verify` still reports what was restored and any count that is
+        // too low.
         let findings = Vec::new();
         Ok(decided.map(|(start, _)| Start { findings, ..start }))
     }
 }
 
-/// Forgets the restart in progress and the verified counts. The host calls this when an operator restores a
-/// backup that the database wrote itself. That replaces all data on purpose, and must not count as a loss.
+/// Forgets the restart in progress and the verified counts. The host calls this when an operator restores
+/// a database backup, one that the database wrote itself. Such a restore replaces all data on purpose,
+/// and must not count as a loss.
 pub async fn abandon(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut records = host.load().await?;
     if records.restart().is_none() && records.writer().is_none() {

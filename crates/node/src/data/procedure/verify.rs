@@ -1,7 +1,13 @@
 //! The last step of a restart: compare the data of the new process with what the old one held, and
 //! end the restart if nothing is missing. The node stays out of rotation until this passes.
 //!
-//! The *origin* is the last verified binary, with its count and the copy of its files.
+//! Records are counted by *model*, a kind of data. The *origin* is the state before the restart: the last
+//! verified binary, its counts and the copy of its files. A *finding* is a note for the operator, and an
+//! *objection* is the reason why the node may not serve. `self.records` is the state that the data checks
+//! keep on this host.
+//!
+//! The database holds its secrets only in memory. The host *exported* them before the stop, and this step
+//! *imports* them into the new process. Outside a restart, `catch_up` retries an import that has failed.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Amount, DataError, Finding, Loss, Objection, Reading, Storage};
@@ -14,7 +20,9 @@ use super::step::Step;
 use crate::data::decision::Verdict;
 use crate::data::records::Restart;
 
-/// Returns the findings if the node may serve.
+/// Verifies the restarted database, and returns the findings if the node may serve. There are two
+/// fallbacks if the comparison cannot be completed: it is repeated without the origin's copy if that copy
+/// is gone, and in some cases the node may serve without a comparison.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     let mut result = attempt(host).await;
     let has_failed = matches!(result, Err(Objection::Failed(DataError::Failed { .. })));
@@ -46,8 +54,8 @@ async fn attempt(host: &mut impl DataHost) -> Result<Vec<Finding>, Objection> {
     Step::load(host).await?.verify().await
 }
 
-/// Continues the restart without the origin's copy if that is gone, and returns whether it is.
-/// Waiting for it would keep a healthy node out of rotation for good.
+/// If the origin's copy no longer exists, removes it from the restart's record and returns true.
+/// Otherwise every comparison would fail, and a healthy node would stay out of rotation for good.
 async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, DataError> {
     let mut records = host.load().await?;
     let Some((copy, _)) = records.restart().and_then(|it| it.origin().copy.as_ref()) else {
@@ -61,7 +69,9 @@ async fn forget_missing_copy(host: &mut impl DataHost) -> Result<bool, DataError
     Ok(true)
 }
 
-/// Ends the restart without a comparison, if `unchecked` allows that after this objection.
+/// Ends the restart without a comparison if the data cannot be counted and keeping clients out would
+/// protect nothing, for example after a rollback to the origin's own binary and files. Returns `None` if
+/// the node must stay out of rotation.
 async fn serve_unchecked(
     host: &mut impl DataHost,
     objection: &Objection,
@@ -70,6 +80,8 @@ async fn serve_unchecked(
 }
 
 impl<H: DataHost> Step<'_, H> {
+    /// Makes one attempt: imports the secrets, compares the data, and ends the restart if nothing is
+    /// missing.
     async fn verify(&mut self) -> Result<Vec<Finding>, Objection> {
         let Some(restart) = self.records.restart().cloned() else {
             return Ok(self.repeat_result().await);
@@ -80,7 +92,9 @@ impl<H: DataHost> Step<'_, H> {
         if was_never_stopped {
             return Ok(self.withdraw(&restart, binary).await?);
         }
-        // Lost records do not return, and new ones must not hide them. Only a failed route can recover.
+        // If an earlier attempt found records missing, do not count again: newly written records could
+        // hide the loss. The exception is a model whose API requests failed, because its records may
+        // still be there.
         if !restart.lacks_only_access() {
             return Err(Objection::Missing(restart.missing().to_vec()));
         }
@@ -95,11 +109,11 @@ impl<H: DataHost> Step<'_, H> {
             .await?)
     }
 
-    /// Returns the losses of a restart that has already ended. The daemon may have been killed before
-    /// its ledger had them.
+    /// Returns again the losses of a restart that has already ended. The daemon may have been killed
+    /// before its ledger had them. Also imports any exported secrets whose import is still due.
     async fn repeat_result(&mut self) -> Vec<Finding> {
         if !self.records.carry().export().is_empty() {
-            // The daemon repeats an import that fails.
+            // A failure is ignored, because the daemon calls `catch_up` again later.
             let _ = catch_up(self.host, true).await;
         }
         self.records.unreported().to_vec()
@@ -111,7 +125,8 @@ impl<H: DataHost> Step<'_, H> {
             let detail = "it is not running".to_owned();
             return Err(DataError::NoResponse { detail });
         };
-        // Passing would put a mix of files into rotation, and expire the copy that repairs it.
+        // An interrupted restore has left a mix of old and new files. If they passed, the node would
+        // serve from them, and the copy that can repair them would be deleted.
         if restart.is_half_restored() {
             let why =
                 "it was started during the restore of its data directory; repeat the rollback";
@@ -127,17 +142,20 @@ impl<H: DataHost> Step<'_, H> {
         binary: Digest,
     ) -> Result<Vec<Finding>, DataError> {
         self.records.drop_restart();
-        // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
+        // The process may have crashed meanwhile, and its successor then needs the secrets. `catch_up`
+        // retries the import if it fails here.
         let _ = self.import(binary).await;
         self.store().await?;
+        // Data that was converted for an older binary is no longer needed, because that binary never
+        // started.
         if restart.task().may_convert() {
             self.delete_conversions().await;
         }
         Ok(self.records.unreported().to_vec())
     }
 
-    /// Imports what the old process held only in memory. If the database refuses secrets whose loss
-    /// nobody has accepted, returns them as missing.
+    /// Imports what the old process held only in memory. If the database refuses the secrets and no
+    /// operator has accepted their loss, returns them as missing.
     async fn import_memory(
         &mut self,
         restart: &Restart,
@@ -149,7 +167,8 @@ impl<H: DataHost> Step<'_, H> {
         let total = self.records.carry().export().secrets;
         let mut required = self.host.layout().in_memory;
         required.retain(|model| total > 0 && !restart.accepted().contains(model));
-        // Neither failure shows a fault of the release, so the comparison is repeated.
+        // A temporary error or a failed login does not show that the release has lost the secrets. Return
+        // an error, so that the host repeats the verification.
         if why.is_interruption() || (why.is_login() && !required.is_empty()) {
             return Err(why);
         }
@@ -160,7 +179,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Loss::of_each(&required, &Amount::NotServed { total, why }))
     }
 
-    /// Compares the counted models, and then the files that no model explains.
+    /// Compares the record counts of the models, and then the files that belong to no model.
+    /// `not_imported` are the secrets that the database has refused. Also returns the new counts, if any
+    /// were taken.
     async fn compare(
         &mut self,
         restart: &Restart,
@@ -175,6 +196,8 @@ impl<H: DataHost> Step<'_, H> {
         };
         let (mut verdict, reading) = check.compare().await?;
         verdict.missing.extend(not_imported);
+        // A sealed (locked) vault may be excused, because an operator can unseal it only once clients are
+        // let in.
         check.excuse_sealed(&mut verdict).await?;
         if let Some(loss) = check.check_after_start().await? {
             match restart.policy_for(binary).accepts(OTHER_FILES) {
@@ -196,8 +219,8 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Objection::Missing(missing))
     }
 
-    /// Adds to the comparison's `findings` what earlier crashes have lost, and keeps the copies that
-    /// have those records.
+    /// Completes the comparison's `findings` with the secrets and records that earlier exits and crashes
+    /// have lost. Also keeps the copies that still have any lost records.
     fn complete_findings(
         &mut self,
         restart: &Restart,
@@ -219,7 +242,8 @@ impl<H: DataHost> Step<'_, H> {
         findings
     }
 
-    /// Ends the restart, follows the new process, and deletes the copies that have no more use.
+    /// Ends the restart, begins to watch the new process for crashes, and deletes the copies that no
+    /// rollback can use.
     async fn end_verified(
         &mut self,
         restart: &Restart,
@@ -229,7 +253,8 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<Vec<Finding>, DataError> {
         let findings = self.records.end_compared(binary, reading.clone(), findings);
         self.watch_for_crashes(restart, binary, reading.as_ref());
-        // Stored before any copy is deleted, because the restart refers to them.
+        // Store the end of the restart before any copy is deleted. Until then, the stored restart refers
+        // to them.
         self.store().await?;
         // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
         if self.host.layout().storage == Storage::Directory {
@@ -238,7 +263,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(findings)
     }
 
-    /// Keeps the origin's copy if it holds records that the node now serves without.
+    /// Keeps the origin's copy from being deleted if it holds records that the database no longer has, so
+    /// that an operator can recover them. Models that exist only in memory do not count, because no copy
+    /// has them.
     fn retain_lost_data(&mut self, restart: &Restart, findings: &[Finding]) {
         let in_memory = self.host.layout().in_memory;
         let Some((copy, _)) = &restart.origin().copy else {
@@ -246,7 +273,9 @@ impl<H: DataHost> Step<'_, H> {
         };
         let is_update =
             !restart.task().is_rollback && restart.task().target != restart.origin().binary;
-        // A restored model is compared with its source, so no finding shows what it has discarded.
+        // A model that was restored from another copy is compared with that copy, so no finding shows the
+        // newer records that the restore has discarded. If the operator has accepted such a loss, the
+        // origin's copy may be the only place that has them.
         let restores_other_copy = restart.restores().iter().any(|it| it.copy != *copy);
         let accepts_stored_loss = !restart.task().policy.accept_loss.is_subset(&in_memory);
         if restores_other_copy && accepts_stored_loss && !is_update {
@@ -257,7 +286,8 @@ impl<H: DataHost> Step<'_, H> {
                 Finding::Lost(lost) if !in_memory.contains(&lost.model) => {
                     self.records.retain_lost(copy);
                 }
-                // The copy from before an update stays for its rollback.
+                // After an update this is needless, because the origin's copy stays anyway for the
+                // rollback. Unsaved records are in no copy.
                 Finding::Accepted(loss) | Finding::FewerRecords(loss)
                     if !in_memory.contains(&loss.model) && !loss.is_unsaved() && !is_update =>
                 {

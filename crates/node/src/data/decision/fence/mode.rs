@@ -3,7 +3,7 @@
 //!
 //! The rules do two things. They divert the database's *peers* (the nodes that replicate to it) to the
 //! listener, which stores their writes and *replays* them once the database is back. And they shut
-//! clients out, so that the data can be compared before and after the restart.
+//! clients out (the *fence*), so that the data can be compared before and after the restart.
 //!
 //! The listener's main loop calls `next_mode` with the daemon's `Order` and the current `Facts`. A plain
 //! restart passes through `Standby`, `Closing`, `Fenced`, `Standby` and `Off`.
@@ -41,11 +41,11 @@ impl Mode {
 /// What the daemon asks of the listener.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Order {
-    /// A restart is in progress, so nothing may be replayed.
+    /// A restart is in progress, so nothing may be replayed. The `Terms` name who is kept out.
     Restart(Terms),
-    /// Replay, and then stand by for a crash.
+    /// Replay, and then keep running, to store the peers' writes if the database crashes.
     Stay,
-    /// Replay, and then exit. This also applies if the daemon stops renewing its order.
+    /// Replay, and then exit. The listener also assumes this order if the daemon has died.
     Leave,
 }
 
@@ -55,11 +55,13 @@ pub enum Terms {
     /// Clients and peers.
     #[default]
     Everyone,
-    /// Everyone but the processes in this control group, which run the systemd unit's `ExecStop=`.
+    /// Everyone but the processes in this control group. They run the `ExecStop=` command of the
+    /// database's systemd unit, which may have to connect to the database.
     Except(String),
     /// Only peers. Clients reach the database.
     Peers,
-    /// The host tries a start without any rules, in case they are why the database fails to start.
+    /// Nobody. The host tries a start without any rules, in case they are why the database fails to
+    /// start.
     Nobody,
 }
 
@@ -69,7 +71,7 @@ pub struct Facts {
     /// The daemon can reach the database while clients are shut out. Otherwise it could never verify the
     /// data, and the fence would not end.
     pub can_fence: bool,
-    /// The requests from before this restart have finished or were cut.
+    /// The clients' requests from before this restart have finished or have been cut off.
     pub have_requests_ended: bool,
     /// A peer's write is stored, or is about to be.
     pub has_writes: bool,
@@ -77,7 +79,8 @@ pub struct Facts {
     pub is_database_up: bool,
     /// How long the replay has been failing although the database's port is open.
     pub stalled_ms: u64,
-    /// The time since the last restart ended and the order became `Leave`.
+    /// For how long the listener has had the order `Leave`, not counting any time in which it was still
+    /// finishing a restart.
     pub dismissed_ms: u64,
 }
 
@@ -95,6 +98,8 @@ pub const fn next_mode(mode: Mode, order: &Order, facts: Facts) -> Mode {
     }
 }
 
+/// Returns the next mode while a restart is in progress. A fence goes up in two stages, `Closing` and
+/// then `Fenced`, so that running requests can finish.
 const fn during_restart(mode: Mode, terms: &Terms, facts: Facts) -> Mode {
     match terms {
         Terms::Nobody => Mode::Aside,
@@ -108,7 +113,8 @@ const fn during_restart(mode: Mode, terms: &Terms, facts: Facts) -> Mode {
     }
 }
 
-/// Returns the next mode while the listener has yet to hand the peers back to the database.
+/// Returns the next mode after a restart or a crash. The peers stay diverted until the database is up and
+/// has received every stored write.
 const fn during_replay(mode: Mode, facts: Facts) -> Mode {
     let is_replayed = facts.is_database_up && !facts.has_writes;
     // Clients stay out until the database has the stored writes, unless the replay has been stuck for as
