@@ -38,18 +38,20 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Returns `None` if the node is not in it yet.
     fn applied(&self) -> Option<AppliedState>;
 
-    /// Returns this node's name, for the log.
+    /// Returns this node's name, for log messages.
     fn node(&self) -> Option<&NodeName> {
         None
     }
 
-    /// Returns the active plan during which this host must store the writes that peers replicate to
-    /// its database while that is down, if any.
+    /// Returns the plan that is active on this node, if any. During that plan, the host must store the
+    /// writes that peers replicate to its database while the database is down.
     fn active_plan(&self) -> Option<ActivePlan> {
         None
     }
 
-    /// Returns the active plan's waits for a load balancer that a host without one may skip.
+    /// Returns the waits that the active plan lets this host skip. A plan normally waits for load
+    /// balancers to notice that a node has left or rejoined the rotation, which a host without a load
+    /// balancer does not need.
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {
         BTreeSet::new()
     }
@@ -60,9 +62,11 @@ pub trait ClusterLink: Send + Sync + 'static {
         false
     }
 
-    /// Asks a peer's daemon for the source addresses with which its host connects to this node's
-    /// database, and which of the addresses in `aliases` its host has. The result is empty if it
-    /// does not respond.
+    /// Asks a peer's daemon from which source addresses its host connects to this node's database, so
+    /// that this host can distinguish replicated writes from clients' requests.
+    ///
+    /// `aliases` are the addresses that this host already attributes to its peers. The result includes
+    /// those that belong to this peer's host. It is empty if the peer's daemon does not respond.
     fn sources_of(
         &self,
         _peer: &Peer,
@@ -76,14 +80,15 @@ pub trait ClusterLink: Send + Sync + 'static {
         Box::pin(async { false })
     }
 
-    /// Asks a peer's daemon whether its database runs without a data directory. Returns `None` if it
-    /// does not respond.
+    /// Asks a peer's daemon whether the peer's database runs without a data directory. Returns `None`
+    /// if that daemon does not respond.
     fn is_in_memory(&self, _peer: &Peer) -> BoxFuture<'_, Option<bool>> {
         Box::pin(async { Some(false) })
     }
 
-    /// Asks a peer's daemon for the digest of its database's SQL files. Returns `None` if it has none, or
-    /// does not respond.
+    /// Asks a peer's daemon for the digest of its database's SQL files. An unchanged digest proves that
+    /// the peer has had no write to replicate. Returns `None` if that daemon has no digest or does not
+    /// respond.
     fn sql_digest_of(&self, _peer: &Peer) -> BoxFuture<'_, Option<Digest>> {
         Box::pin(async { None })
     }
@@ -96,14 +101,15 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Returns a receiver that wakes whenever the result of `applied` may have changed.
     fn changes(&self) -> watch::Receiver<u64>;
 
-    /// Returns the latest Raft term whose leader has started making decisions. If it changes, the
-    /// host sends a health sample immediately, because a new leader has none.
+    /// Returns the latest Raft term whose leader has started making decisions. If the term changes, the
+    /// host sends a health sample immediately, because a new leader has no samples.
     fn term(&self) -> u64;
 
     /// The databases of the other nodes.
     fn peers(&self) -> Vec<Peer>;
 
-    /// Returns what a transfer of the database's leadership depends on.
+    /// Returns the cluster state that the host needs for a handover. In a database that has a leader of
+    /// its own, such as etcd, a handover moves that role to another node before a restart.
     fn handover_facts(&self) -> HandoverFacts {
         HandoverFacts::default()
     }
@@ -118,7 +124,7 @@ pub trait ClusterLink: Send + Sync + 'static {
         None
     }
 
-    /// Returns the origins from which the cluster allows releases to be fetched.
+    /// Returns the origins (download locations) from which the cluster allows releases to be fetched.
     fn origins(&self) -> Vec<String>;
 
     /// Returns the release repository that the cluster trusts, and the cluster's replicated
@@ -132,9 +138,10 @@ pub trait ClusterLink: Send + Sync + 'static {
         None
     }
 
-    /// Chooses the member from which to fetch a binary that all nodes of the plan need, or all
-    /// nodes of the cluster if there is no plan. Members in `excluded` are skipped. `None` means
-    /// that this host downloads from the origin.
+    /// Chooses the member from which this host fetches a binary, so that not every host downloads it
+    /// from the origin. The choice assumes that all nodes of the active plan need the binary, or all
+    /// nodes of the cluster if there is no plan. Members in `excluded` are skipped. `None` means that
+    /// this host downloads from the origin.
     fn choose_source_peer(&self, _excluded: &[NodeName]) -> Option<NodeName> {
         None
     }

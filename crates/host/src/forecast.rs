@@ -26,12 +26,14 @@ use crate::protection::preview::DataPreview;
 use crate::protection::secrets::volatile;
 use crate::protection::settings::NextStart;
 
-/// The time limit for `forgotten`. It is short, because a slow database must not delay the rest of
-/// the forecast, and the rehearsal reports the same.
+/// The time limit for `forgotten`. It is short, because a slow database must not delay the rest of the
+/// forecast. After a timeout, the operator still gets the same list from the rehearsal.
 const FORGETS_TIMEOUT: Duration = Duration::from_millis(700);
 
+/// The parts of the host's configuration that a forecast reads.
 pub struct Forecaster<'a> {
-    /// Has the database's adapter, its configured data directory and the root helper.
+    /// Provides the database's API client (the adapter), its configured data directory and the root
+    /// helper.
     pub catalog: &'a Catalog,
     /// Has the cached warnings about data checks that cannot run on this host.
     pub preview: &'a DataPreview,
@@ -45,7 +47,7 @@ pub struct Forecaster<'a> {
     /// The host is configured to export the vault's secrets before a stop, and import them
     /// afterwards.
     pub carries_secrets: bool,
-    /// No load balancer polls this host, and no hook drives one.
+    /// No load balancer polls this host, and no configured hook controls a load balancer.
     pub has_no_balancer: bool,
 }
 
@@ -54,6 +56,7 @@ impl Forecaster<'_> {
     pub async fn forecast(&self) -> Forecast {
         let adapter = &self.catalog.adapter;
         let mut forecast = Forecast::default();
+        // Delegation hands the clients' work in progress to the database's next process.
         forecast.cannot_delegate = adapter.can_delegate().is_err();
         let Some(launch) = self.launch().await else {
             return forecast;
@@ -61,12 +64,14 @@ impl Forecaster<'_> {
         let is_in_memory = self.lacks_directory(Some(&launch));
         if is_in_memory {
             forecast.erases = self.erased_models(&launch).await;
-            // Time-series points cannot be counted in memory, so there may always be some.
+            // Without a data directory, the host cannot count time-series points, so it assumes that
+            // some exist.
             forecast.erases.insert(POINTS_MODEL.to_owned());
         }
 
-        // The host's firewall is tested afresh, unlike the cached warnings. Otherwise the command
-        // that follows its correction would still be refused.
+        // Test whether the host's own firewall would lock the daemon out of the database while the
+        // listener shuts clients out. The result is never cached, so that a plan is accepted as soon as
+        // the operator has corrected the firewall.
         let firewall = async {
             match adapter.can_refuse_clients() {
                 true => find_obstacle(self.address).await,
@@ -74,15 +79,17 @@ impl Forecaster<'_> {
             }
         };
         let (warnings, firewall) = tokio::join!(self.preview.warnings(), firewall);
-        // The warnings cover counting, the rehearsal's sandbox and the listener. Only if something is
-        // wrong are those probed again, to find out which.
+        // The cached warnings cover three abilities: counting the records, creating the rehearsal's
+        // sandbox and running the listener. If there is no warning and no firewall problem, all three
+        // are assumed to work. Otherwise each is probed again below, to find out which one fails.
         let has_trouble = !warnings.is_empty() || firewall.is_some();
         let is_countable = match has_trouble {
             true => adapter.is_countable().await,
             false => Some(true),
         };
         if is_countable != Some(true) {
-            // A database that cannot be counted gets no data checks, and only they shut clients out.
+            // A database whose records cannot be counted gets no data checks. The listener is part of
+            // those checks, so nothing shuts its clients out.
             if is_countable == Some(false) && adapter.can_refuse_clients() {
                 forecast.clients = Some(ClientImpact::Unprotected);
             }
@@ -98,7 +105,7 @@ impl Forecaster<'_> {
         }
 
         let cannot_listen = has_trouble && self.is_unavailable(Job::ProbeListener).await;
-        // The host's firewall matters only to a listener's rules.
+        // Without a listener, the daemon is never locked out, so the firewall problem is irrelevant.
         forecast.firewall = firewall.filter(|_| !cannot_listen).map(|it| it.to_string());
         forecast.misses_writes = cannot_listen
             && !CommandLine::of(&launch).peers.is_empty()
@@ -116,9 +123,11 @@ impl Forecaster<'_> {
         forecast
     }
 
-    /// Predicts whether the restart would apply an operator's *edit* of the database's arguments or
-    /// environment, and whether the plan would refuse that as *drift*, a change that needs
-    /// `--allow-drift`. Returns `None` if the running or the next settings cannot be read.
+    /// Predicts whether the restart would apply an *edit*: a change that an operator has made to the
+    /// database's configured arguments or environment. Also predicts whether the plan would refuse the
+    /// restart because of *drift*, a change outside aegis-updates that needs `--allow-drift`.
+    ///
+    /// Returns `None` if the settings of the running process or of the next start cannot be read.
     pub async fn settings(&self, manager: &dyn ProcessManager) -> Option<SettingsForecast> {
         let running = self.launch().await?;
         let helper = &self.catalog.helper;
@@ -128,8 +137,8 @@ impl Forecaster<'_> {
         forecast.edit = has_edit.then(|| next.to_string());
 
         let status = manager.manager_status().await;
-        // Drift that only repeats a problem with querying the manager predicts no refusal, because
-        // the query may succeed in the plan.
+        // If the process manager cannot be queried, its status repeats that error as drift. Ignore such
+        // drift, because the query may succeed when the plan runs.
         let drift = status
             .drift
             .filter(|it| status.problem.as_ref() != Some(it));
@@ -139,7 +148,8 @@ impl Forecaster<'_> {
         let is_aegis = self.catalog.adapter.as_aegis().is_ok();
         let refusal = next.check(&running, is_aegis, helper).await.err();
         forecast.warnings.extend(refusal.map(|it| it.to_string()));
-        // A note that some settings cannot be read is shown only together with an edit.
+        // A note that `is_hidden` says that the next settings cannot be determined or rehearsed. That
+        // matters only if there is an edit. `restart_warnings` are shown only for a restart plan.
         for note in notes.iter().filter(|it| has_edit || !it.is_hidden()) {
             match note.concerns_only_restarts() {
                 true => forecast.restart_warnings.push(note.for_preview()),
@@ -151,7 +161,7 @@ impl Forecaster<'_> {
 
     /// Whether the database is running without a data directory, so that a restart erases its data.
     pub async fn is_in_memory(&self) -> bool {
-        // A configured directory settles the question without a search for the process.
+        // If the daemon's configuration names a data directory, there is no need to find the process.
         if !self.lacks_directory(None) {
             return false;
         }
@@ -183,7 +193,8 @@ impl Forecaster<'_> {
         result.is_err_and(|why| !why.may_pass())
     }
 
-    /// Returns the kinds of data that a restart is known to lose without needing consent.
+    /// Returns the kinds of data that every restart loses, such as login sessions. A plan only reports
+    /// these, and does not need `--accept-loss` for them.
     async fn forgotten(&self, launch: &Launch) -> Vec<String> {
         let Catalog {
             adapter,
@@ -195,8 +206,9 @@ impl Forecaster<'_> {
         };
         let mut kinds = aegis.forgotten(self.carries_secrets).await;
         let location = Location::find(adapter, data_dir.as_ref(), Some(launch), &helper.directory);
-        // A vault with a key file keeps the old versions of its secrets. The key counts as missing
-        // only if the directory is visible, because the daemon's sandbox can hide it.
+        // A restart loses the old versions of the vault's secrets unless the vault has a key file. The
+        // key counts as missing only if the data directory is visible, because the daemon's sandbox can
+        // hide that directory.
         let has_no_key = |it: Location| {
             it.path.is_dir() && matches!(it.path.join("vault/vault.key").try_exists(), Ok(false))
         };
@@ -207,9 +219,11 @@ impl Forecaster<'_> {
         kinds
     }
 
-    /// Returns the models whose records a database without a data directory would lose. Those that
-    /// a plan exports and imports again are left out, unless the daemon cannot log in to export
-    /// them.
+    /// Returns the models whose records a database without a data directory would lose.
+    ///
+    /// The `models_in_memory`, such as the secrets, are left out, because a plan exports them and
+    /// imports them again. They stay in the result if the daemon cannot log in, because it then cannot
+    /// export them.
     async fn erased_models(&self, launch: &Launch) -> BTreeSet<String> {
         let adapter = &self.catalog.adapter;
         let models = volatile::models(adapter, launch).await.unwrap_or_default();

@@ -1,19 +1,23 @@
-//! Decides when an Aegis server hangs, and when a hung server that ignores its stop is killed (R31 in
-//! `docs/internals/invariants.md`).
+//! Decides when an Aegis server counts as hung, and when the host kills a hung server that ignores its
+//! stop signal.
 //!
-//! A kill in the middle of a save truncates files, so a database normally gets the whole stop timeout and
-//! is never killed (R25). A server that had stopped responding before its stop may never begin that save.
-//! Waiting for it would keep the node down for longer than a restart by hand.
+//! Aegis saves its data when it stops, and a kill in the middle of that save truncates files. A
+//! database therefore normally gets the whole stop timeout, and is never killed. But a server that was
+//! already unresponsive before the signal may never begin to save. Waiting for it would keep the node
+//! down for longer than a restart by hand.
 
 use aegis_updates_model::base::duration::Millis;
 
 use crate::host_machine::{HealthProbe, Process};
 
-/// The shortest wait before a kill. A large server stalls for up to 14 s while it saves.
+/// The shortest wait before a kill. It must outlast the up to 14 s for which a large server is
+/// unresponsive while it saves.
 const WAIT_MIN: Millis = Millis::seconds(30);
-/// A rehearsal times the save on a copy, and the real one may have more data and a busier disk.
+/// The wait is at least this multiple of the longest save that a rehearsal has timed. A rehearsal saves
+/// a copy of the data, and the real save may have more data and a busier disk.
 const SAVE_FACTOR: u64 = 3;
-/// How long after the stop a server that keeps writing is killed, unless the stop timeout is longer.
+/// How long after the stop signal even a server that keeps writing is killed, unless the plan's stop
+/// timeout is longer.
 const WRITING_MAX: Millis = Millis::seconds(300);
 
 /// A period in which every health probe has found the same process, and has got no response.
@@ -22,18 +26,20 @@ pub struct Silence {
     pub process: Process,
     /// When the first of these probes began, on the boot-time clock.
     pub since_ms: u64,
-    /// When the latest one stopped waiting.
+    /// When the latest of these probes gave up waiting for a response.
     until_ms: u64,
 }
 
 impl Silence {
-    /// Returns the silence that `probe` begins or continues. A probe that could not inspect the process
-    /// is no evidence, so it ends the silence as a response does.
+    /// Returns the silence that `probe` begins, or continues from `earlier`. Returns `None` if the
+    /// database has responded or is not running. It also returns `None` if the probe could not inspect
+    /// the process, because such a probe is no evidence of a hang.
     pub fn after(earlier: Option<Self>, probe: &HealthProbe) -> Option<Self> {
         let process = probe.process?;
         if probe.has_response || probe.reports_healthy || probe.process_error.is_some() {
             return None;
         }
+        // A probe first inspects the process, and only then sends its request.
         let asked_ms = probe.at_ms.saturating_add(probe.inspected_ms);
         let earlier = earlier.filter(|it| it.process.is_same_process(&process));
         Some(Self {
@@ -47,17 +53,21 @@ impl Silence {
         self.until_ms.saturating_sub(self.since_ms) >= period.0
     }
 
-    /// Whether the process counts as hung when it is stopped. `has_failed` is set if the node is being
-    /// rolled back for its health, which a daemon that has just started knows without a long silence.
+    /// Whether the process counts as hung at its stop. The silence must have lasted for `health_grace`,
+    /// the time for which a plan tolerates an unhealthy database.
+    ///
+    /// `has_failed` is set if the node is being rolled back because it was unhealthy. Any silence then
+    /// suffices, because a daemon that has just restarted cannot have observed a long one.
     pub const fn is_hang(&self, health_grace: Millis, has_failed: bool) -> bool {
         has_failed || self.has_lasted(health_grace)
     }
 }
 
-/// What determines how long a hung server gets after its stop.
+/// The inputs that determine how long a hung server may take to exit after its stop signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KillTerms {
-    /// After how long the process manager would kill it in a restart by hand, or `None` if that is unknown.
+    /// How long the process manager waits before it kills the server in a restart by hand, or `None` if
+    /// that is unknown.
     pub manager_timeout: Option<Millis>,
     /// The longest save that a rehearsal has timed, or zero.
     pub longest_save: Millis,
@@ -76,14 +86,18 @@ pub enum LastWrite {
 }
 
 impl KillTerms {
-    /// Returns how long the server gets after its stop, and again after each write.
+    /// Returns how long to wait before a kill, counted both from the stop signal and from the server's
+    /// last write. The wait is never shorter than in a restart by hand. If that time is unknown,
+    /// `WRITING_MAX` stands in for it.
     pub fn wait(&self) -> Millis {
         let manager_timeout = self.manager_timeout.unwrap_or(WRITING_MAX);
         let slow_save = self.longest_save.0.saturating_mul(SAVE_FACTOR);
         Millis(manager_timeout.0.max(WAIT_MIN.0).max(slow_save))
     }
 
-    /// Whether to kill a server that has neither exited nor responded in the time `since_stop`.
+    /// Whether to kill a server that has neither exited nor responded in the time `since_stop`. A
+    /// server that may be saving is spared until `WRITING_MAX` or the stop timeout has passed,
+    /// whichever is longer.
     pub fn is_kill_due(&self, since_stop: Millis, last_write: LastWrite) -> bool {
         let wait = self.wait();
         let may_be_saving = match last_write {

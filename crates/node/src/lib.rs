@@ -7,8 +7,8 @@
 //! | `data` | Whether the host starts a binary, restores data first, or refuses because data would be lost |
 //! | `automatic_start` | Which binary the built-in supervisor starts after a crash or a reboot |
 //! | `edit_phase` | Whether a start gets an operator's edited settings or the previous ones |
-//! | `hang` | When a database that does not respond and ignores its stop is killed |
-//! | `restart_guard` | Whether a former primary may start again, or would overwrite its replicas' data |
+//! | `hang` | When the host kills a database that does not respond and ignores its stop signal |
+//! | `restart_guard` | Whether a database that crashed as its replicas' primary may start again, or would overwrite their newer data |
 //! | `shared_binary` | Which version belongs in a binary file that several nodes share |
 //!
 //! `host_model` imitates a host's response to each action, for the dry run and the tests.

@@ -68,7 +68,8 @@ impl Check {
         }
     }
 
-    /// Returns why a well-formed check can never pass on this host, if that is so. Blocking.
+    /// Returns why a check that has no `config_error` can still never pass on this host, such as a
+    /// missing program or an unreadable file. Reads files, so it may block.
     pub fn host_error(&self) -> Option<String> {
         let Some(server) = &self.prometheus else {
             return program_error(&self.command).map(|why| format!("command: {why}"));
@@ -104,7 +105,7 @@ impl Check {
             Some(path) => read_text(path).with_context(|| name("headers_file", path))?,
         };
         let headers = parse_headers(&text)?;
-        // A redirect could take the headers to another host.
+        // The headers can hold credentials, and a redirect could send them to another host.
         let redirects = if headers.is_empty() {
             Policy::default()
         } else {
@@ -175,6 +176,7 @@ fn parse_headers(text: &str) -> anyhow::Result<HeaderMap> {
     Ok(headers)
 }
 
+/// Runs an instant query, and returns the response's JSON body. Fails if Prometheus reports an error.
 async fn query_prometheus(
     client: &reqwest::Client,
     server: &str,
@@ -196,7 +198,8 @@ async fn query_prometheus(
 }
 
 /// Extracts the labels and values of an instant vector or a scalar. See "Expression query result
-/// formats" in the Prometheus HTTP API documentation.
+/// formats" in the Prometheus HTTP API documentation. An empty result is an error, because a query that
+/// matches no series would otherwise pass every bound.
 fn values(response: &Value) -> anyhow::Result<Vec<(String, f64)>> {
     let kind = response["data"]["resultType"].as_str();
     let result = &response["data"]["result"];

@@ -80,9 +80,9 @@ impl Executor {
 }
 
 impl Fetcher {
-    /// Verifies that this host may run `target` and returns its signed entry. Returns `None` if no
-    /// release repository is trusted or the host allows unsigned releases. `running` is the version
-    /// that `target` would replace, if known.
+    /// Checks `target` against the signed metadata of the release repository, and returns its entry
+    /// there. Returns `None` if no signature is required, because no repository is trusted or the host
+    /// allows unsigned releases. `running` is the version that `target` would replace, if known.
     pub(crate) async fn verify_release(
         &self,
         target: &Binary,
@@ -96,8 +96,8 @@ impl Fetcher {
         verified.map_err(|error| trust_failure(&error))
     }
 
-    /// Fetches a release from another member or from `url`. A signed release may not exceed its
-    /// signed size.
+    /// Fetches a release from another member or from `url`. If the release is `signed`, the download
+    /// may not exceed the size that the signed entry states.
     pub(crate) async fn fetch(
         &self,
         url: &str,
@@ -122,7 +122,8 @@ impl Fetcher {
 
     /// Verifies and fetches a release, unless it is already on this host.
     async fn prefetch(&self, release: &Release) -> Result<(), Failure> {
-        // A host that installs release directories behind a link needs the whole archive.
+        // A release can be an archive of several files. A host that installs all of them needs the
+        // whole archive, and any other host needs only the binary.
         let archive = self.paths.install.archive_to_unpack(&release.url);
         let fetch_target = FetchTarget::select(release.sha256, archive);
         let path = self.paths.artifacts.join(fetch_target.digest().to_string());

@@ -5,8 +5,19 @@
 //! again. The host state machine, `host_machine` in the `node` crate, decides which action comes
 //! next and what each outcome means.
 //!
+//! These terms are used below:
+//!
+//! - The *protector* runs the data checks, which detect records that a restart has lost.
+//! - The *fence* is the set of firewall rules that keeps clients away from the database during a
+//!   restart. The listener process owns them.
+//! - The *service* is the process manager's configuration of the database, such as a systemd unit.
+//! - A *shared binary* is one file from which several nodes of this host were started. A plan moves each
+//!   node to a private copy, and the daemons keep the shared file on the highest version that its nodes
+//!   run.
+//!
 //! This file defines `Executor`, dispatches the actions and triggers the periodic housekeeping. The
-//! submodules implement them by topic:
+//! driver (the host's event loop) calls it through `HostEffects`. The submodules implement the actions
+//! by topic:
 //!
 //! | Topic | Modules |
 //! |---|---|
@@ -92,11 +103,15 @@ pub struct Executor {
     lock: ExecutorLock,
     digests: Arc<DigestCache>,
     crashes: crashes::CrashTracker,
+    /// Moves the database's own leader role to another node before a restart.
     handovers: handover::Handovers,
+    /// Records whether the database leads its replication group. `leader_guard` reads that record.
     role_recorder: RoleRecorder,
+    /// Delays the start of a database that crashed as its group's leader, because its followers would
+    /// replace their newer data with its own.
     leader_guard: Mutex<LeaderGuard>,
-    /// The copy of the new binary that waits next to the install path, if this daemon has verified
-    /// it. The mutex also serializes all work on those files.
+    /// The copy of the new binary that waits next to the install path, if this daemon has verified it.
+    /// The mutex also serializes all work on that copy and on the installed binary.
     prepared_binary: Arc<Mutex<Option<Prepared>>>,
     /// The binaries that the ledger references, which must not be pruned.
     needed_binaries: Arc<std::sync::Mutex<BTreeSet<Digest>>>,
@@ -106,18 +121,23 @@ pub struct Executor {
     prefetch: std::sync::Mutex<fetching::PrefetchTask>,
     /// Whether the ledger allows client traffic. The ledger is saved before each action starts.
     is_in_rotation: AtomicBool,
-    /// The plan in which this node's clients will wait, and whether a hook drives a load balancer.
+    /// Set before a drain if the fence will make clients wait instead of refusing them. Holds the
+    /// plan's ID, and whether a configured hook controls a load balancer. `needless_waits` reads it.
     clients_wait_in: watch::Sender<Option<(PlanId, bool)>>,
+    /// The latest ledger and health probe.
     latest: watch::Sender<latest::Latest>,
     /// Held while the service's configuration is changed.
     service_lock: Mutex<()>,
-    /// See `Remarks::has_saved_list_edit`.
+    /// Whether a plan has pointed PM2's saved process list at the private copy, while the running PM2
+    /// still starts the shared binary. Reported in the node's status.
     has_saved_list_edit: AtomicBool,
-    /// See `Remarks::boot_warning`.
+    /// Why a reboot may leave the database down, with the remedy. Reported in the node's status.
     boot_warning: watch::Sender<Option<String>>,
     /// Held while the units that depend on the database are stopped or started.
     dependents_lock: Mutex<()>,
+    /// Keeps the shared binary up to date. `None` if this node shares no binary.
     follower: Option<shared_binary::Follower>,
+    /// See `with_statement_check`.
     watches_statements: bool,
 }
 
@@ -189,7 +209,8 @@ impl Executor {
         }
     }
 
-    /// Sets whether clients' statements are judged in a roll.
+    /// Sets whether the host reads the database's counters of failed statements, which show whether a
+    /// new release fails more of the clients' statements than the old one did.
     pub fn with_statement_check(self, watches_statements: bool) -> Self {
         Self {
             watches_statements,
@@ -225,7 +246,9 @@ impl Executor {
         Ok(())
     }
 
-    /// Waits for the clients of a drained node. A hung database finishes no request, so that ends the wait.
+    /// Waits until the clients of a drained node have disconnected. With `only_running`, it waits only
+    /// for the requests in progress and the load balancers' connections. The wait also ends if the
+    /// database hangs, because its requests would never finish.
     async fn wait_for_clients(
         &self,
         time_limit: Millis,
@@ -246,7 +269,7 @@ impl Executor {
         }
     }
 
-    /// Runs one action. The token is cancelled if its result is no longer needed.
+    /// Runs one action. The driver cancels `cancel` if it no longer needs the result.
     async fn run_effect(
         &self,
         effect: &Effect,
@@ -271,17 +294,24 @@ impl Executor {
                 Ok(staged)
             }
             Effect::CheckBackup { digest, restore } => {
+                // This action precedes a rollback to `digest`. `restore` names a database backup that
+                // must be restored too.
                 if let Some(backup) = restore {
                     self.check_can_restore(backup).await?;
                     self.check_restore_consent(*digest).await?;
                 }
-                // Any other rollback can fall back on the start lock, so nothing may block it.
+                // If data must be restored before the start, the service must be able to keep the
+                // database stopped, so check it now. Any other rollback must not be blocked by its
+                // service: it can keep the database stopped by removing the binary's execute
+                // permission.
                 if restore.is_some() || self.has_whole_copy(*digest).await {
                     self.check_service().await?;
                 }
                 self.stage_rollback(digest).await
             }
             Effect::Drain { hooks, timeout } => {
+                // A drain that precedes a restart repeats the preparations of `before_drain`, and
+                // reports a failure. An operator's drain needs none.
                 if self.latest.borrow().updating_to().is_some() {
                     self.prepare_service(false).await?;
                     self.prepare_shared().await;
@@ -307,6 +337,8 @@ impl Executor {
                 hands_over_work,
             } => self.flush(*timeout, *hands_over_work).await,
             Effect::BackUp { digest, timeout } => {
+                // `digest` becomes the binary to roll back to, so delete the data-directory copies that
+                // no rollback can use any more.
                 self.retire_copies(*digest).await?;
                 self.back_up(digest, *timeout).await
             }
@@ -334,6 +366,8 @@ impl Executor {
                 steps_aside,
                 timeout,
             } => {
+                // `steps_aside` marks a rollback's last attempt to start. That attempt runs without the
+                // fence, in case the firewall rules are what keeps the database from starting.
                 if *steps_aside {
                     self.step_aside(*digest).await;
                 }
@@ -348,6 +382,8 @@ impl Executor {
                     self.start(digest, *launch_config, *timeout).await
                 };
                 let started = start.await;
+                // If the start has failed without the rules, resume storing the peers' replicated
+                // writes. After a successful start, `start` has already done so.
                 self.step_back(false).await;
                 started
             }
@@ -363,6 +399,8 @@ impl HostEffects for Executor {
         self.process.invalidate_cache();
     }
 
+    /// Saves the ledger. It also updates what the executor derives from the ledger, such as the
+    /// binaries that must not be pruned.
     fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
         self.record_needed(ledger);
         self.latest
@@ -378,7 +416,9 @@ impl HostEffects for Executor {
         effect: &'a Effect,
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<EffectOutput, Failure>> {
-        // Work on binaries yields to a database that serves clients. Out of rotation, it is urgent.
+        // Downloading, copying and hashing a binary run at low priority while the database serves
+        // clients. Once the node is out of rotation, they prolong its outage, so they run at normal
+        // priority.
         let is_background = matches!(
             effect,
             Effect::Stage { .. } | Effect::BackUp { .. } | Effect::CheckBackup { .. }
@@ -387,6 +427,8 @@ impl HostEffects for Executor {
         Box::pin(async move { background::scope(is_background, work).await })
     }
 
+    /// Probes the database. It also passes the result to the hang detection and the leader guard, and
+    /// adds the state of a leadership handover.
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
             let probe = self.probe_database(drained, timeout).await;
@@ -401,19 +443,23 @@ impl HostEffects for Executor {
         })
     }
 
+    /// Builds the health sample for the leader. It also runs an after-start hook that a killed daemon
+    /// has missed, and advances a leadership handover.
     fn sample<'a>(
         &'a self,
         ledger: &'a Ledger,
         probe: &'a HealthProbe,
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
-        // A restarted daemon may not save its ledger for a long time.
+        // `persist_ledger` normally sets the latest ledger, but a restarted daemon may not call it for
+        // a long time.
         self.latest.send_modify(|it| {
             it.ledger.get_or_insert_with(|| ledger.clone());
         });
         self.hook_runner.run_missed_after_start(ledger, probe);
         Box::pin(async move {
             let mut sample = self.build_sample(ledger, probe, switch).await;
+            // If clients are still shut out after a failed restart, report why.
             if let Some(cause) = self.protector.as_ref().and_then(|it| it.fence.cause()) {
                 cause.add_to(&mut sample);
             }
@@ -450,6 +496,8 @@ impl HostEffects for Executor {
         })
     }
 
+    /// Returns the waits for load balancers that this host can skip. It skips none unless
+    /// `before_drain` has found that clients will wait at the fence in the active plan.
     fn needless_waits(&self) -> &'static [BalancerWait] {
         let active_plan = self.link.active_plan().map(|plan| plan.id);
         let clients_wait_in = *self.clients_wait_in.borrow();
@@ -461,7 +509,8 @@ impl HostEffects for Executor {
         } else if !has_hooks && protector.site.readiness.has_no_balancer() {
             &BalancerWait::ALL
         } else {
-            // Clients wait at the fence, so only a load balancer still needs time to follow.
+            // A load balancer may exist, and still needs time to notice each change of readiness. Only
+            // the wait for clients to disconnect is needless, because they wait at the fence.
             &[BalancerWait::Drain]
         }
     }
@@ -487,17 +536,21 @@ impl HostEffects for Executor {
         self.protector.as_ref()
     }
 
-    /// Also runs the periodic housekeeping, because the driver calls this every second.
+    /// Restarts the process manager if it has died. The driver calls this every second, so it also runs
+    /// the periodic housekeeping.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async move {
             self.prune().await;
+            // Store the release repository's root metadata as this host's trust anchor.
             self.pin_root().await;
             self.start_prefetch();
             self.hook_runner.retry_undrain_hook();
             if let Some(protector) = &self.protector {
                 protector.maintain().await;
             }
+            // Record that the database's current settings work, once it is healthy with them.
             self.settle_settings().await;
+            // After a failed restart, let clients in if the fence no longer protects any data.
             self.review_fence().await;
             self.start_dependents().await?;
             self.process.ensure_manager_running().await

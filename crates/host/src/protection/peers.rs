@@ -1,5 +1,8 @@
-//! Observes the databases that this node replicates with: their addresses, and the
-//! writes that are still on their way to them.
+//! Inspects this node's replication: which peers its database sends writes to, whether it accepts
+//! theirs, and whether any write is still being sent.
+//!
+//! It also derives the address settings of the *listener*, the process that shuts clients out during a
+//! restart and stores the writes that peers replicate meanwhile.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv6Addr, SocketAddr};
@@ -21,11 +24,13 @@ use crate::helper::Job;
 use crate::helper::file_jobs::FileJob;
 use crate::helper::listener::ListenerSettings;
 
-/// How long Aegis pauses in total between its attempts to reach one peer, and a margin for the next.
+/// The total time that Aegis pauses between its attempts to send a write to one peer, plus a margin for
+/// it to turn to the next peer.
 const RETRY_PAUSES: Duration = Duration::from_millis(700);
 /// How long Aegis waits for a peer's response.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Keeps a database that hangs from delaying a restart with a request that is not essential.
+/// The time limit for asking whether the database replicates, so that a hung database does not delay a
+/// restart.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns the `host:port` of each database that this one sends its writes to.
@@ -33,10 +38,19 @@ pub(super) fn replication_targets(state: &State) -> Vec<String> {
     peer_arguments(state.last_launch().filter(|_| state.replicates))
 }
 
-/// Waits until the database has sent its last writes, which Aegis does after it has responded to
-/// the client, and abandons when it stops.
+/// Waits until the database has sent its last writes to its peers. Aegis sends a write only after it
+/// has responded to the client, and a stop abandons the writes that it has not sent.
+///
+/// Aegis does not report its pending writes, so the time to wait is inferred from its process:
+///
+/// | The database | The wait ends |
+/// |---|---|
+/// | Is connecting to a peer, or awaits its response | After `ATTEMPT_TIMEOUT` |
+/// | Is busy, or may be pausing before a retry | After `RETRY_PAUSES` |
+/// | Is idle | At once |
 pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
     let (targets, began) = (replication_targets(state), Instant::now());
+    // `restart_coverage` holds the listener's settings, and is set only during a planned restart.
     let coverage = state.restart_coverage.as_ref();
     let Some(coverage) = coverage.filter(|_| !targets.is_empty()) else {
         return;
@@ -44,12 +58,15 @@ pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
     let Ok(Some(process)) = site.process.find_process().await else {
         return;
     };
-    // The pauses after a refusal cannot be observed, and they delay the write to the next peer.
+    // If a peer refuses connections, Aegis pauses and retries, and its writes to the other peers wait.
+    // Such a pause cannot be observed, so test whether every peer accepts a connection.
     let connect = try_join_all(targets.iter().map(TcpStream::connect));
     let may_retry = !matches!(timeout_at(began + RETRY_PAUSES, connect).await, Ok(Ok(_)));
     let (pid, port) = (process.pid, coverage.listener.database.port());
     loop {
         let limit = run_blocking(move || {
+            // Check for a busy thread both before and after the sockets, because a write can move from
+            // one state to the other in between.
             let was_computing = is_computing(pid);
             if has_outgoing_connection(pid, port) {
                 ATTEMPT_TIMEOUT
@@ -66,7 +83,8 @@ pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
     }
 }
 
-/// Returns the listener's settings that depend only on where the database listens.
+/// Returns the listener's settings that follow from the database's `address` and its arguments in
+/// `launch`. The remaining settings, such as the peers, are left empty.
 pub(crate) async fn local_settings(
     address: &str,
     launch: Option<&Launch>,
@@ -74,7 +92,9 @@ pub(crate) async fn local_settings(
     let database = resolve_one(address).await?;
     let bind = launch.and_then(|launch| CommandLine::of(launch).host);
     let bind = bind.unwrap_or(database.ip()).to_canonical();
-    // The daemon's own requests are recognized by their source address on the loopback interface.
+    // The listener's firewall rules must still admit the daemon, which they recognize by its source
+    // address on the loopback interface. Clients can therefore be shut out only if the daemon reaches
+    // the database at a local address that is not IPv4-mapped, in an IP family that the database binds.
     let refuses_clients = (bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED)
         && database.ip() == database.ip().to_canonical()
         && is_local_address(database.ip());
@@ -93,7 +113,8 @@ pub(super) fn peer_arguments(launch: Option<&Launch>) -> Vec<String> {
     launch.map_or_else(Vec::new, |it| CommandLine::of(it).peers)
 }
 
-/// Whether the process is connecting to a server, or waiting for the first response of one.
+/// Whether the process is connecting to a server, or waiting for a server's first response. Sockets on
+/// `own_port` belong to the database's clients, and are ignored.
 fn has_outgoing_connection(pid: u32, own_port: u16) -> bool {
     let mut sockets =
         tcp::sockets(StateFlags::SYN_SENT | StateFlags::ESTABLISHED).unwrap_or_default();
@@ -104,8 +125,12 @@ fn has_outgoing_connection(pid: u32, own_port: u16) -> bool {
     proc::holds_any_socket(pid, &inodes)
 }
 
-/// Whether peers can replicate to this node. A database that does not respond is taken to be as
-/// it was last seen. If it replicated then, waiting for it would only delay the protection.
+/// Whether peers can replicate to this node. `last_seen` is the previous result, and it stands if the
+/// database does not respond.
+///
+/// If `last_seen` is true, the query has a short time limit, because a timeout leaves the node
+/// protected. If it is false, a timeout could leave a replicating node without a listener, so the query
+/// gets its full time.
 pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
     let accepts = site.adapter.accepts_replication();
     match last_seen {
@@ -114,7 +139,9 @@ pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
     }
 }
 
-/// Returns the digest with which a peer proves that this database has sent it no write.
+/// Returns the digest of this database's SQL files, or `None` if there is none. A peer that was down
+/// compares it with the digest from before its outage. If they are equal, that peer has missed no write
+/// from this database.
 pub(crate) async fn own_sql_digest(site: &Site, launch: &Launch) -> Option<Digest> {
     site.adapter.as_aegis().ok()?;
     let job = Job::Files(site.location_of(Some(launch))?, FileJob::SqlDigest);

@@ -8,8 +8,8 @@
 //! 3. `export` saves the secrets, which Aegis forgets when it restarts, and lists what a reboot
 //!    still loses.
 //!
-//! The restore of a database backup also stops the database, and needs only the consent and the
-//! export.
+//! A plan that restores a database backup also drains and stops the database. For such a plan,
+//! `prepare_restore` only checks the consent and exports the secrets.
 
 use std::time::Duration;
 
@@ -33,12 +33,14 @@ use super::site::Site;
 
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Runs the last part of the drain that an operator or a restore has requested.
+/// Runs the steps at the top of this file within `time_limit`, and returns their notes for the
+/// operator.
 pub(crate) async fn prepare(
     protector: &Protector,
     time_limit: Millis,
 ) -> Result<EffectOutput, Failure> {
-    // Try a refused login again, because the operator may have repaired it.
+    // If the database has refused the daemon's login, try it again, because the operator may have
+    // corrected the credentials since.
     if let Ok(aegis) = protector.site.adapter.as_aegis() {
         aegis.retry_login();
     }
@@ -70,7 +72,8 @@ pub(crate) async fn prepare(
         .map_err(|_| export_failure(DataError::failed(format!("timed out after {time_limit}"))))?
 }
 
-/// Checks the consent and exports the secrets, before a database backup is restored for `target`.
+/// Checks the consent and exports the secrets, before a database backup is restored. `target` is the
+/// binary that will start on that backup.
 async fn prepare_restore(protector: &Protector, target: Digest) -> Result<EffectOutput, Failure> {
     if !may_hold_secrets(&protector.site).await {
         return Ok(EffectOutput::Nothing);
@@ -79,7 +82,8 @@ async fn prepare_restore(protector: &Protector, target: Digest) -> Result<Effect
     let export =
         async { procedure::export_for_reboot(&mut Session::begin(protector).await?).await };
     let notes = Box::pin(export).await.map_err(export_failure)?;
-    // The other notes repeat what has just been accepted.
+    // Keep only the notes about the export. The others describe losses that `check_restore` has already
+    // listed as accepted.
     findings.extend(notes.into_iter().filter_map(|note| match note {
         RebootNote::Exported(export) => Some(Finding::WillCarry(export)),
         RebootNote::SettingsNotExported(why) => Some(Finding::SettingsNotExported(why)),
@@ -88,8 +92,9 @@ async fn prepare_restore(protector: &Protector, target: Digest) -> Result<Effect
     Ok(EffectOutput::Data(DataOutcome::from_findings(&findings)))
 }
 
-/// Decides whether the plan may stop the database to restore a backup for `target`. Staging asks this
-/// too, so that a refusal comes before any node is restored.
+/// Decides whether the plan may stop the database to restore a backup for the binary `target`, and
+/// returns the losses that the operator has accepted. Staging also calls this, so that a refusal comes
+/// before any node is restored.
 pub(crate) async fn check_restore(
     protector: &Protector,
     target: Digest,
@@ -103,13 +108,16 @@ pub(crate) async fn check_restore(
     procedure::check_backup_restore(&mut session, &policy, target).await
 }
 
-/// Whether the database is Aegis, and is not known to lack the routes that count its data.
+/// Whether the steps in this file apply to the database. They need Aegis, with the API routes that
+/// count its records. If it is unknown whether those routes exist, the steps apply.
 async fn may_hold_secrets(site: &Site) -> bool {
     site.adapter.as_aegis().is_ok() && site.adapter.is_countable().await != Some(false)
 }
 
-/// Converts an objection to a failure. A missing consent to lose replicated writes is marked as a
-/// refusal, because only a refusal also fails the drain of an unhealthy database.
+/// Converts an objection of the data checks to a failure of the drain.
+///
+/// The drain of an unhealthy database ignores ordinary failures, and fails only for a refusal. A
+/// missing consent to lose replicated writes must fail that drain too, so it is marked as a refusal.
 fn check_failure(objection: Objection) -> Failure {
     let misses_writes = matches!(objection, Objection::WouldMissWrites { .. });
     let mut failure = Failure::from(objection);
@@ -125,7 +133,8 @@ fn export_failure(why: DataError) -> Failure {
     Failure::new(kind, format!("the export of the secrets failed: {why}"))
 }
 
-/// Decides whether an operator may stop the database. A drain and its preview both ask this.
+/// Decides whether an operator may stop the database, and returns the losses that `policy` accepts.
+/// Both a drain and its preview call this.
 pub(crate) async fn check_stop(
     protector: &Protector,
     policy: &DataPolicy,
@@ -137,7 +146,8 @@ pub(crate) async fn check_stop(
     procedure::check_stop(&mut session, policy).await
 }
 
-/// Starts the listener if peers replicate to the node, and returns whether it runs.
+/// Starts the listener if peers replicate to the node, and returns whether it runs. If the listener
+/// cannot start, the node would miss writes, so the drain fails unless `policy` accepts that loss.
 async fn store_writes(protector: &Protector, policy: &DataPolicy) -> Result<bool, Objection> {
     if !protector.site.adapter.can_refuse_clients() {
         return Ok(false);
@@ -160,15 +170,19 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     let mut session = Session::begin(protector).await?;
     let mut notes = procedure::export_for_reboot(&mut session).await?;
     let neighbors = nodes_on_this_host(site).await;
-    // Peers on other hosts keep accepting writes during the reboot. If the database does not
-    // respond in time, assume that it replicates.
+    // Warn that the node will miss writes: peers on other hosts keep accepting them during the reboot,
+    // which also stops the listener. If the database does not respond in time, assume that it
+    // replicates.
     if neighbors.len() < site.link.peers().len() && replicates(site, true).await {
         notes.push(RebootNote::ReplicatedWrites);
     }
+    // A reboot also stops the other nodes of this host (`neighbors`), whose secrets this drain does not
+    // export. Warn about them, unless the host exports secrets at shutdown.
     if !neighbors.is_empty() && !protector.secrets.exports_at_shutdown() {
         let names = neighbors.iter().map(|peer| peer.name.clone());
         notes.push(RebootNote::SharedHost(names.collect()));
     }
+    // Also warn about each neighbor that may have no data directory, because a reboot erases its data.
     let checks = neighbors.into_iter().map(|peer| async move {
         let is_in_memory = site.link.is_in_memory(&peer).await;
         RebootNote::of_neighbor(peer.name, is_in_memory)
@@ -179,6 +193,8 @@ async fn export(protector: &Protector) -> Result<EffectOutput, DataError> {
     unprotected.retain(|it| matches!(it, Finding::Forgotten(_)));
     let mut findings = Vec::from_iter(notes.iter().map(NodeFinding::notice));
     findings.extend(unprotected.iter().map(NodeFinding::from));
+    // Warn if a load balancer moves the clients to another node, where their unreplicated writes will
+    // stay behind.
     if site.strands_writes().await {
         findings.push(NodeFinding::strands_writes());
     }

@@ -18,8 +18,8 @@ use crate::cluster_link::ClusterLink;
 use crate::helper::file_jobs::Location;
 use crate::helper::listener::Control;
 
-/// Reads how the built-in supervisor would start the database now. Returns `None` under any other
-/// process manager. Blocking.
+/// A function that reads the arguments and environment with which the built-in supervisor would start
+/// the database now. It returns `None` under any other process manager, and may block.
 pub(crate) type ConfiguredLaunch = Arc<dyn Fn() -> Option<Launch> + Send + Sync>;
 
 /// One node's configuration and handles. All parts of a `Protector` share it, and none changes it.
@@ -78,8 +78,9 @@ impl Site {
         })
     }
 
-    /// Whether draining this node would send its clients to another node that lacks their data.
-    /// What they write there would stay behind when they return.
+    /// Whether a load balancer would move this node's clients to another node during a drain. Aegis
+    /// does not replicate every write, so what they write on that node would be missing here when they
+    /// return.
     pub(super) async fn strands_writes(&self) -> bool {
         !self.link.peers().is_empty() && strands_writes(&self.adapter, &self.readiness).await
     }

@@ -1,9 +1,10 @@
 //! The problems that `status` reports about a binary file that several nodes of one host share.
 //! Each message names the file, the danger and the remedy.
 //!
-//! Plans update only a node's *private copy* of the binary. The operator's unit or PM2 ecosystem
-//! file still names the shared file, so the daemons keep that file on the highest version that its
-//! nodes run. A problem means that a start from it could run the wrong version on a node's data.
+//! Plans update only a node's *private copy* of the binary. The operator's systemd unit or PM2
+//! ecosystem file still names the shared file, so the daemons keep the shared file on the highest
+//! version that its nodes run. A problem means that a start from the shared file could run the wrong
+//! version on a node's data.
 
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -21,18 +22,18 @@ pub(crate) enum Problem {
     OlderStart,
     /// An operator has upgraded the shared file by hand, but this node starts its private copy.
     Overridden,
-    /// This node has been rolled back to `version`, but the file stays on the newer release because
-    /// `nodes` still run that. `source` is a copy of `version`.
+    /// This node has been rolled back to `version`, but the shared file stays on the newer release
+    /// because `nodes` still run that release. `source` is the path of a binary of `version`.
     HeldBack {
         nodes: Vec<String>,
         version: String,
         source: PathBuf,
     },
-    /// This node has been rolled back, but the file cannot be changed back while the named node's
-    /// daemon does not respond.
+    /// This node has been rolled back, but the shared file cannot be changed back while the named
+    /// node's daemon does not respond, because that node may still need the newer release.
     AwaitsDaemon(NodeName),
-    /// The file should hold `version`, but `cause` prevents its replacement. `source` is a copy of
-    /// `version`.
+    /// The shared file should hold `version`, but `cause` prevents its replacement. `source` is the
+    /// path of a binary of `version`.
     Differs {
         version: String,
         source: PathBuf,
@@ -50,7 +51,8 @@ pub(crate) enum Cause {
     StaleCopy,
     #[error("this host has no verified copy of that release")]
     NoRelease,
-    /// This node's process manager could not be pointed at the private copy, which must come first.
+    /// This node's process manager could not be pointed at the private copy. That must happen first, or
+    /// replacing the shared file would change the binary that this node starts.
     #[error(transparent)]
     NotMoved(DataError),
     /// Writing the file failed.

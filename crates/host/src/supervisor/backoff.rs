@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Short enough that a single crash is barely noticed.
+/// The delay after the first failure. It is short enough that a single crash is barely noticed.
 const INITIAL_DELAY: Duration = Duration::from_millis(500);
-/// Long enough that a broken database does not fill its logs.
+/// The longest delay. It is long enough that a broken database does not fill its logs.
 const MAX_DELAY: Duration = Duration::from_secs(30);
 /// A process that ran for this long resets the backoff.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
@@ -17,7 +17,9 @@ const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(300);
 
 #[derive(Debug, Default)]
 pub(crate) struct Backoff {
+    /// The number of failures since the last reset, which determines the delay.
     failures: u32,
+    /// The times of the latest `CRASH_LOOP_FAILURES` failures, oldest first. A reset keeps them.
     failure_times: VecDeque<Instant>,
 }
 

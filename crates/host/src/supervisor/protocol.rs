@@ -1,5 +1,5 @@
 //! The protocol between the daemon and the supervisor, the separate process that keeps the database
-//! running. Each message is one line of JSON, sent over a Unix socket in the data directory.
+//! running. Each message is one line of JSON, sent over a Unix socket in the supervisor's directory.
 //!
 //! The two can be of different versions, because the supervisor outlives the daemon. Fields may be
 //! added, but their serialized names must never change.
@@ -19,18 +19,21 @@ pub(crate) enum Request {
     /// starts, and rejected while the database is stopping.
     #[serde(rename = "renew")]
     Reexec,
-    /// Stops the database with a single signal. It stays down until a `Start` arrives or
+    /// Stops the database, and waits up to `timeout_ms` for its exit. The stop signal is sent only
+    /// once, even if the request is repeated. The database stays down until a `Start` arrives or
     /// `SupervisorSettings::auto_start_after` elapses.
     Stop {
         timeout_ms: u64,
     },
-    /// Makes the next `Stop` send the signal again. Ignored until every earlier one has timed out.
+    /// Forgets that the stop signal was sent, so that the next `Stop` sends it again to a database that
+    /// has ignored it. Has no effect while an earlier `Stop` is still waiting for the exit.
     ForgetStop,
     /// Starts the database and keeps it running. Rejected if the installed binary is not
     /// `expected`.
     Start {
         expected: Digest,
-        /// Whether to use the current configuration or the binary's earlier settings.
+        /// Whether to use the configured arguments and environment, or those with which this binary
+        /// last ran. A rollback needs the latter, because an older binary may reject newer arguments.
         #[serde(rename = "with")]
         launch_config: LaunchConfig,
         /// The digest that the daemon has already computed for the installed file. Hashing a large
@@ -57,10 +60,11 @@ pub struct Reply {
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum Outcome {
     Done,
-    /// The database has not exited yet. After a stop timeout it is killed only if
+    /// The database has not exited yet. After a stop timeout, the supervisor kills it only if
     /// `SupervisorSettings::kill_after_stop_timeout` is set.
     StillStopping,
-    /// Nothing was started, because the installed binary is not allowed to run.
+    /// Nothing was started, because the installed binary is not allowed to run, for example because it
+    /// is not the `expected` one.
     NotAllowed {
         why: String,
     },
@@ -97,7 +101,7 @@ pub struct Status {
     /// that did not come from the configuration.
     #[serde(rename = "is_ours")]
     pub started_by_supervisor: bool,
-    /// `None` until the first comparison.
+    /// `None` until the supervisor has first compared its configuration with the running process.
     #[serde(default)]
     #[serde(rename = "configured")]
     pub config_comparison: Option<ConfigComparison>,

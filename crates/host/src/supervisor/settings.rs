@@ -20,12 +20,14 @@ pub struct SupervisorSettings {
     /// binaries.
     pub data_dir: PathBuf,
     pub install_path: PathBuf,
-    /// The symbolic link to the directory of a multi-file release. See `Install`.
+    /// For a release that consists of several files, the symbolic link to the installed release's
+    /// directory. `None` if a release is a single binary.
     #[serde(default)]
     pub release_link: Option<PathBuf>,
     /// The directory of previous binaries, each named by its digest.
     pub backups: PathBuf,
-    /// The directory of downloaded binaries, which has a release before `backups` does.
+    /// The directory of downloaded binaries, each named by its digest. A new release is stored here
+    /// before it is copied to `backups`.
     #[serde(default)]
     pub artifacts: PathBuf,
     /// The database's port, used to recognize a database that the supervisor did not start.
@@ -50,13 +52,13 @@ pub struct SupervisorSettings {
     pub auto_start_after: Duration,
     #[serde(default)]
     pub stop_signal: StopSignal,
-    /// Sends SIGKILL if a stop times out. Killing the database while it is saving loses data.
+    /// Whether to send SIGKILL if a stop times out. Killing the database while it is saving loses data.
     pub kill_after_stop_timeout: bool,
-    /// Stops the database before exiting on a signal. This is for a container's PID 1, whose exit
-    /// kills all other processes.
+    /// Whether the supervisor stops the database cleanly before it exits on a signal. This is for a
+    /// supervisor that is a container's PID 1, whose exit kills all other processes.
     #[serde(default)]
     pub foreground: bool,
-    /// `None` means the supervisor's own user.
+    /// The user that the database runs as. `None` means the supervisor's own user.
     pub owner: Option<Owner>,
     pub limits: ResourceLimits,
 }

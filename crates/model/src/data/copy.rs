@@ -15,12 +15,12 @@ use crate::base::digest::Digest;
 /// How long a copy is kept after its plan has ended.
 pub const COPY_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// The copies that a later restart must not delete to make way for its own, because they hold the
-/// only instance of some data or were the source of a restore.
+/// The copies that a later restart must not delete to make room for its own copy, because they hold the
+/// only instance of some data or were the source of a restore. Each copy maps to one of these values:
 ///
 /// | Value | Meaning |
 /// |---|---|
-/// | `Some(unix_ms)` | The copy expires normally. The time is when it was retained, and decides nothing, because the clock may jump |
+/// | `Some(unix_ms)` | The copy expires like any other, after `COPY_KEPT_MS`. `unix_ms` is when it was retained. The expiry does not use that time, because the clock may jump |
 /// | `None` | The copy holds records whose loss no operator has accepted, so it never expires |
 pub type Retained = BTreeMap<CopyId, Option<u64>>;
 
@@ -58,7 +58,7 @@ impl CopyInfo {
     }
 }
 
-/// Returns the newest copy of this kind that `binary` wrote.
+/// Returns the newest copy of this kind whose files `binary` wrote.
 pub fn newest(copies: &[CopyInfo], kind: CopyKind, binary: Digest) -> Option<&CopyId> {
     copies
         .iter()

@@ -1,5 +1,6 @@
 //! Counts consecutive good or bad health probes. The verification of an update needs several good
-//! probes in a row, and the soak and the grace period measure how long a streak has lasted.
+//! probes in a row. Two timers also measure how long a streak has lasted: the *soak*, for which an
+//! updated node must stay healthy, and the *grace period*, for which an unhealthy node is tolerated.
 //!
 //! A probe is good if the database is healthy. Once an update has restarted the database, it must also
 //! run the update's target binary and report that binary's version.
@@ -11,7 +12,8 @@ use super::input::HealthProbe;
 /// The current unbroken run of probes with the same verdict. `since_ms` is the time of its first probe.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum HealthStreak {
-    /// No probe has read the health of the current process, or the latest one was refused access.
+    /// No probe has read the health of the current process, or the database denied the latest probe
+    /// access, which says nothing about its health.
     #[default]
     Unknown,
     Good {

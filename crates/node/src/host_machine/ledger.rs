@@ -1,12 +1,16 @@
 //! The ledger: the state that a host writes to disk so that it can resume an update after a crash.
 //! It holds the current work, the progress on it, and the reports not yet delivered.
 //!
-//! *Work* is the host's progress on one instruction from the leader (an intent). The leader numbers
-//! a node's intents with an increasing *generation*, and the result that ends the work is its *answer*.
-//! The *commit point* is the rename of the new binary into place. See the module `host_machine`.
+//! - *Work* is the host's progress on one instruction from the leader (an intent).
+//! - A *generation* is the increasing number that the leader gives each of a node's intents.
+//! - The *answer* is the result that ends the work, such as success or failure. The host reports it to
+//!   the Raft log.
+//! - The *commit point* is the rename (swap) of the new binary into place. Before it, the work can be
+//!   abandoned without changing the node.
+//! - An *effect* is one operation on the host, such as a download or a stop.
 //!
-//! The ledger is plain data, which the daemon stores on `Action::Persist`. Volatile state is in
-//! `memory`.
+//! The ledger is plain data, which the daemon stores on `Action::Persist`. State that need not survive
+//! a crash is in the module `memory`.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
@@ -36,8 +40,9 @@ use super::verify::PeerEvidence;
 
 /// The state that must survive a crash of the daemon or the host.
 ///
-/// Times are boot-time milliseconds of `boot`. `advance` resets them after a reboot. The `serde`
-/// attributes keep the stored JSON one flat object, with the names that every release has written.
+/// Times are milliseconds since the boot that `boot` identifies, and `advance` resets them after a
+/// reboot. The `serde` attributes keep the stored JSON one flat object, with the names that every
+/// release has written.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
     /// The name of this host's node.
@@ -64,29 +69,35 @@ pub struct Ledger {
     /// what may have happened.
     #[serde(rename = "flight")]
     pub in_flight: Option<InFlightEffect>,
+    /// Whether load balancers may send clients to the node.
     #[serde(flatten)]
     pub rotation: Rotation,
+    /// The binaries that the host has prepared, swapped in or saved for a rollback.
     #[serde(flatten)]
     pub binaries: Binaries,
+    /// Whether the data has passed the checks after the last restart.
     #[serde(flatten)]
     pub data: DataVerification,
     /// The newest data-directory copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "copied")]
     pub data_copy: Option<DataCopyRecord>,
-    /// The expected process and binaries. Any difference is an external change.
+    /// The process and binaries that the host expects to find. Any difference is a change made outside
+    /// aegis-updates.
     #[serde(rename = "known")]
     pub expected: KnownDatabase,
-    /// The progress of a recovery outside a plan. It limits recovery to one attempt per isolation.
+    /// The progress of a recovery outside a plan. It limits the host to one attempt each time it loses
+    /// contact with the quorum.
     #[serde(rename = "alone")]
     pub recovery: Option<IsolatedRecovery>,
     /// The database's latest processes, and how each one ended.
     #[serde(flatten)]
     pub runs: Runs,
-    /// A refused rollback that the process's next exit allows.
+    /// An automatic rollback that was refused because the stop would lose data in memory. It runs when
+    /// the process next exits, because that data is then gone anyway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollback_at_exit: Option<RollbackAtExit>,
-    /// An operator's stop during a plan, until the database is back.
+    /// Set if an operator has stopped the database during a plan, until the database runs again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub requested_stop: Option<RequestedStop>,
 }
@@ -101,17 +112,20 @@ pub struct Work {
     /// The newest request for a permit.
     #[serde(rename = "ask")]
     pub permit_attempt: Option<PermitAttempt>,
-    /// The work has passed its commit point: only this host's answer or a rollback ends it. Set
-    /// before the rename, so that a crash cannot hide a swap.
+    /// The work has passed its commit point, so the leader can no longer just withdraw it: only this
+    /// host's answer or a rollback ends it. Set before the rename, so that a crash cannot hide a swap.
     #[serde(rename = "acted")]
     pub past_commit_point: bool,
     #[serde(flatten)]
     pub progress: Progress,
     #[serde(flatten)]
     pub restart: Restart,
+    /// What the other databases have reported about this one since its restart.
     #[serde(flatten)]
     pub peers: PeerEvidence,
-    /// The clients' statements before the update, until the last judgement has been reported.
+    /// The database's statement counters from before the update. The host compares later counters with
+    /// them, to see whether the new release fails more statements. Cleared once the last comparison has
+    /// been reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub statement_baseline: Option<Baseline>,
 }
@@ -123,10 +137,11 @@ pub enum Phase {
     Accepted,
     /// The step is running.
     At(Step),
-    /// Returning the node to rotation unchanged. The answer, if any, is reported afterwards.
+    /// The work was abandoned before its commit point, and the node is returning to rotation unchanged.
+    /// The answer, if any, is reported afterwards.
     #[serde(rename = "PuttingBack")]
     Reverting(Option<IntentResult>),
-    /// The work has ended. `database` is the state included in the newest report of the answer.
+    /// The work has ended. `database` is the database's state as it was last reported with the answer.
     Answered {
         answer: IntentResult,
         database: Database,
@@ -160,38 +175,42 @@ pub struct InFlightEffect {
     pub owner: EffectOwner,
 }
 
-/// The part of the machine that started an effect and handles its result.
+/// The part of the host state machine that started an effect and handles its result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EffectOwner {
     Work,
     /// Cleanup outside any work, such as an undrain.
     #[serde(rename = "Tidying")]
     Cleanup,
-    /// Recovery outside a plan. See `isolation`.
+    /// A recovery outside a plan, which the module `isolation` runs.
     #[serde(rename = "Alone")]
     IsolatedRecovery,
 }
 
-/// The database's expected identity. A field is `None` if it has not been probed since the agent
-/// changed it.
+/// The process and binaries that the host expects a probe to find. A field is `None` if the host has
+/// changed it and has not probed it since.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownDatabase {
     pub process: Option<Process>,
+    /// The binary that the process runs.
     pub digest: Option<Digest>,
+    /// The binary at the install path.
     pub installed: Option<Digest>,
 }
 
-/// The progress of a recovery that the host performs outside a plan, usually because it has no
-/// quorum.
+/// The progress of a recovery that the host performs outside a plan, usually because it has no quorum.
+/// The host first starts a database that is down. If that does not help, it *restores* an earlier
+/// binary: it swaps that binary in, and restarts the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum IsolatedRecovery {
     /// The installed binary was started at this time.
     Started { at_ms: u64 },
     /// The earlier binary `digest` is being restored, and `part` runs next.
     Restoring { part: RestorePart, digest: Digest },
-    /// The database recovered after the swap, so the running binary is being reinstalled.
+    /// The database recovered after the earlier binary was swapped in, but before it was stopped. The
+    /// host is therefore reinstalling the binary that is running.
     Undoing { part: UndoPart, digest: Digest },
-    /// The database recovered before it was stopped. A brief relapse does not start another
+    /// The database recovered, so the restore was abandoned. A brief relapse does not start another
     /// restore, which would swap the binary back and forth.
     Healed,
     /// The restore was attempted or was not possible. The host takes no further action.
@@ -234,6 +253,8 @@ impl Ledger {
             },
             outbox,
             binaries: Binaries {
+                // A swapped binary that has not started yet matters only to the failed work that is
+                // kept.
                 swapped: self.binaries.swapped && work.is_some(),
                 ..self.binaries
             },
@@ -251,7 +272,9 @@ impl Ledger {
 
     /// Returns the outbox of a new member: one report for each unacknowledged loss of data.
     fn losses_for_new_member(&self) -> Vec<Observation> {
-        // Sequence number 0 counts as applied, so these are sent only if the cluster lacks them.
+        // These losses were already recorded, but the cluster may have discarded them since. Sequence
+        // number 0 counts as delivered, so the host sends such a report again only if
+        // `reports::missed_losses` finds that the cluster lacks the loss.
         let recorded = self.reports.recorded_losses.iter().map(|loss| Observation {
             node: self.node.clone(),
             generation: Generation::default(),
@@ -263,7 +286,8 @@ impl Ledger {
         let undelivered = self.outbox.iter().filter(|it| reports::is_loss(it));
         let undelivered = undelivered.map(|loss| Observation {
             generation: Generation::default(),
-            // The first binary that a new member reports decides whether it returns to its plan.
+            // Clear the outdated database state. The cluster decides from the first binary that a new
+            // member reports whether the node returns to its plan.
             database: Database::default(),
             ..loss.clone()
         });
@@ -291,7 +315,7 @@ impl Ledger {
         work.is_some_and(Work::has_failed_after_commit_point)
     }
 
-    /// Whether the host is restoring an earlier binary outside a plan. See `restore`.
+    /// Whether the host is restoring an earlier binary outside a plan.
     pub(super) const fn is_restoring(&self) -> bool {
         matches!(self.recovery, Some(IsolatedRecovery::Restoring { .. }))
     }
@@ -320,11 +344,13 @@ impl Work {
         }
     }
 
-    /// Returns the work that a host keeps when it rejoins as a new member, which is only a failure after
-    /// the commit point. A restart that was not verified becomes such a failure.
+    /// Returns the work that a host keeps when it rejoins as a new member. It keeps only work that has
+    /// failed after its commit point, and an interrupted restart counts as such a failure. The work of
+    /// a hard fork is never kept, because its nodes may not act alone.
     ///
-    /// The failure is never reported. It makes the host start the installed binary through the data
-    /// checks, and keeps that binary from becoming the last good one.
+    /// The failure is never reported. Keeping it makes the host run the data checks when it starts the
+    /// installed binary, and prevents that unverified binary from becoming the target of a later
+    /// rollback.
     fn interrupted(mut self) -> Option<Self> {
         if let Phase::At(step @ (Step::Swapping | Step::Restarting | Step::Verifying)) = self.phase
         {
@@ -369,8 +395,9 @@ impl Work {
         self.intent.goal.target_binary().map(|target| target.digest)
     }
 
-    /// Whether the node may change its version again on its own. In a hard fork, all nodes must run
-    /// the same version, and the restore of a database backup has replaced the data.
+    /// Whether the host may decide on its own to change this node's binary again, or to repeat its
+    /// start. It may not in a hard fork, in which all nodes must run the same version, or if a database
+    /// backup has replaced the data.
     pub(super) const fn is_independent(&self) -> bool {
         !self.intent.hard_fork && self.intent.backup_to_restore.is_none()
     }

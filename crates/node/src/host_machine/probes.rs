@@ -1,8 +1,11 @@
 //! Updates the host state machine's view of the database from health probes.
 //!
-//! The ledger records which process and binaries the host *expects*. This module reports any
-//! difference as an external change; `isolation` decides whether to react. `effect_results` updates
-//! the expectation after the host's own operations.
+//! The ledger records which process and binaries the host *expects*. This module reports any difference
+//! as an external change, and the module `isolation` decides whether to react. After an *effect* (one
+//! of the host's own operations, such as a restart), the module `effect_results` updates the
+//! expectation instead.
+//!
+//! The *work* is the update, rollback or drain that the host is carrying out, if any.
 
 use aegis_updates_model::base::limits::PROBE_AGE_MAX;
 use aegis_updates_model::fleet::observation::{Notice, Report};
@@ -14,7 +17,9 @@ use super::input::{HealthProbe, Process};
 use super::ledger::{KnownDatabase, Work};
 use super::{binaries, exits, reports, requested_stop};
 
-/// Handles a probe result.
+/// Stores a probe result, and updates what depends on it: the record of the database's exits, the run
+/// of good or bad probes, and the last binary that was seen healthy. Reports an external change if
+/// there is one.
 pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
     let stored_probe_ms = context
         .memory
@@ -40,16 +45,18 @@ pub(super) fn handle_probe(context: &mut StepContext, probe: HealthProbe) {
         .after(&probe, required_binary(context));
     binaries::record_good_binary(context, &probe);
     context.memory.probe = Some(probe);
-    // A report includes the stored probe, and this one must show the state after the change.
+    // Report only after storing the probe, because a report includes the stored probe's state, and must
+    // show the state after the change.
     if let Some(detail) = external_change {
         reports::report(context, Report::Noticed(Notice::ExternalChange { detail }));
     }
+    // Follow a stop that an operator has requested, and report if the database is back after an exit.
     requested_stop::track(context);
     exits::report_recovery(context);
 }
 
-/// Returns the binary that must be running for a probe to count as good: the work's target, from
-/// `Verifying` on.
+/// Returns the binary that must be running for a probe to count as good. From the step `Verifying` on,
+/// that is the binary that the work installs. Before that step, any healthy binary counts.
 fn required_binary<'a>(context: &'a StepContext) -> Option<&'a Binary> {
     let is_restarted = context.ledger.step() >= Some(Step::Verifying);
     let work = context.work().filter(|_| is_restarted)?;
@@ -73,8 +80,11 @@ fn detect_external_change(context: &mut StepContext, probe: &HealthProbe) -> Opt
     (!changes.is_empty()).then(|| changes.join("; "))
 }
 
-/// Records a new process for the detection of crash loops. Describes it, unless a process manager
-/// restarts the database or an operator has drained the node, because restarts are then expected.
+/// Detects that the process has changed, and counts an unrequested restart for the detection of crash
+/// loops.
+///
+/// Returns a description of the restart as an external change, unless the restart is expected. It is
+/// expected if a process manager supervises the database, or if an operator has drained the node.
 fn detect_restart(context: &mut StepContext, probe: &HealthProbe) -> Option<String> {
     let process = probe.process?;
     let before = context.ledger.expected.process?;
@@ -82,7 +92,8 @@ fn detect_restart(context: &mut StepContext, probe: &HealthProbe) -> Option<Stri
         return None;
     }
     let is_drained = context.work().is_some_and(Work::is_drained);
-    // An operator's restart is no crash, but it does interrupt a plan's verification.
+    // An operator's restart through the process manager is no crash. It still counts during a plan's
+    // step, because it interrupts the verification.
     let is_harmless_request = probe.manager.started_on_request && context.ledger.step().is_none();
     if !(is_drained || is_harmless_request || context.ledger.is_stopped_on_request()) {
         context.memory.record_restart(probe);
@@ -96,6 +107,7 @@ fn detect_restart(context: &mut StepContext, probe: &HealthProbe) -> Option<Stri
     ))
 }
 
+/// Describes an unexpected change of the binary that the database's process runs.
 fn detect_other_running_binary(expected: &KnownDatabase, probe: &HealthProbe) -> Option<String> {
     let running = probe.database.digest?;
     let before = expected.digest?;
@@ -129,8 +141,8 @@ fn detect_other_installed_binary(context: &mut StepContext, probe: &HealthProbe)
     ))
 }
 
-/// Returns a probe that is recent enough to justify a disruptive step. Otherwise requests a new
-/// one.
+/// Returns the stored probe if it is recent enough to justify a disruptive step. Otherwise requests a
+/// new probe, and returns `None`.
 pub(super) fn recent_probe(context: &mut StepContext) -> Option<HealthProbe> {
     let now_ms = context.now.ms;
     let recent = context
@@ -142,7 +154,9 @@ pub(super) fn recent_probe(context: &mut StepContext) -> Option<HealthProbe> {
     recent
 }
 
-/// Whether the node is in rotation, and only the daemon's own settings keep it from being probed.
+/// Whether the node is in rotation, but the daemon cannot read its health because the daemon's own
+/// login or TLS settings are wrong. Such a database may be serving normally, so it must not be treated
+/// as unhealthy.
 pub(super) const fn serves_unobserved(context: &StepContext, probe: &HealthProbe) -> bool {
     probe.is_access_refused && context.ledger.rotation.ready
 }
@@ -153,8 +167,9 @@ impl HealthProbe {
         self.database.serves(binary)
     }
 
-    /// Returns the age of the result. The waits for the process manager and for the response do not
-    /// count. Otherwise, if either were slow, every probe would be too old to act on.
+    /// Returns the time since the probe finished. The probe's own waits, for the process manager and
+    /// for the database's response, do not count. Otherwise, if either were slow, every probe would be
+    /// too old to act on.
     pub(crate) const fn age_ms(&self, now_ms: u64) -> u64 {
         let asked_ms = self.at_ms.saturating_add(self.inspected_ms);
         now_ms.saturating_sub(asked_ms.saturating_add(self.waited_ms))

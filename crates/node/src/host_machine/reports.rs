@@ -3,10 +3,14 @@
 //! Reports are numbered, stored in the outbox of the ledger (the host's durable state), and sent one at
 //! a time until the log shows them. Each one includes the database's current state.
 //!
-//! Most reports belong to a *generation*, the number of one instruction from the leader, and the log
-//! rejects them once there is a newer one. The *answer* is the report that ends a generation's work. It
-//! is repeated if the database changes afterwards, so that the leader stops counting a recovered node as
-//! unavailable. A *notice*, such as a loss of data, is valid in any generation.
+//! - A *generation* is the number of one instruction from the leader, and the *work* is the host's
+//!   progress on that instruction. The log rejects a report once there is a newer generation than the
+//!   report's.
+//! - The *answer* is the report that ends the work (`Report::Finished`). The host repeats it if the
+//!   database's state changes afterwards, so that the leader stops counting a recovered node as
+//!   unavailable.
+//! - A *notice* reports an event that belongs to no work, such as a loss of data. An undelivered notice
+//!   is moved to the newest generation, so that the log accepts it.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -41,8 +45,9 @@ pub struct Reported {
     /// The database state in the newest report.
     #[serde(rename = "reported")]
     pub database: Option<Database>,
-    /// The losses that the cluster has recorded, and no operator has acknowledged. `cluster recover`
-    /// can discard them, so a host that rejoins reports those that the cluster lacks.
+    /// The losses that the cluster has recorded, and no operator has acknowledged. The host keeps this
+    /// copy because `cluster recover` can discard the cluster's record. When the host rejoins, it
+    /// reports again the losses that the cluster lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorded_losses: Vec<LostData>,
 }
@@ -114,10 +119,12 @@ pub(super) const fn loss_in(observation: &Observation) -> Option<&LostData> {
     }
 }
 
-/// Returns the losses in the outbox that the cluster lacks, although it has applied their sequence
-/// numbers. A ledger from an older disk image reuses numbers, so a number is no evidence of delivery.
+/// Returns the losses in the outbox that look delivered by their sequence numbers, but that the cluster
+/// has not recorded. The caller reports them again. This can happen if the ledger was restored from an
+/// older disk image, and so reuses sequence numbers.
 pub(super) fn missed_losses(context: &StepContext, applied: &AppliedState) -> Vec<LostData> {
-    // The cluster records no more than this, so a missing loss would be sent again forever.
+    // The cluster records at most `LOSSES_MAX` losses. Beyond that, a missing loss would be sent again
+    // forever.
     if applied.losses.len() >= LOSSES_MAX {
         return Vec::new();
     }
@@ -161,8 +168,9 @@ pub(super) fn report_answer(context: &mut StepContext, answer: IntentResult) {
     );
 }
 
-/// Reports a change in the database's state, by repeating the answer or with a notice. Does
-/// nothing during an update's steps or a revert, which send their own reports.
+/// Reports a change in the database's state, by repeating the answer or with a notice. Does nothing
+/// while the work is in a step after staging, or is being reverted, because the work then sends its own
+/// reports.
 pub(super) fn report_changes(context: &mut StepContext) {
     // Nothing can be compared until the replicated state and a probe have both arrived.
     if context.memory.applied.is_none() || context.memory.probe.is_none() {
@@ -191,7 +199,8 @@ pub(super) fn report_changes(context: &mut StepContext) {
 /// is due immediately.
 fn is_change_due(context: &mut StepContext, state_in_answer: Option<Database>) -> bool {
     let current = database(context);
-    // A notice that was sent after the answer has replaced the answer's state in the log, so both count.
+    // Compare with both the state in the answer and the state in the newest report. They can differ,
+    // because a notice that was sent after the answer replaces the answer's state in the cluster.
     let reported = [
         state_in_answer.as_ref(),
         context.ledger.reports.database.as_ref(),
@@ -207,8 +216,9 @@ fn is_change_due(context: &mut StepContext, state_in_answer: Option<Database>) -
     is_first_report || context.elapsed(since_ms) >= DEBOUNCE.0
 }
 
-/// Reports the answer again with a new sequence number, and removes any pending copy. An old
-/// copy that is already in transit has a lower number, so it cannot overwrite the new one.
+/// Reports the answer again with the database's current state and a new sequence number. It replaces an
+/// earlier report of the answer that is still in the outbox. If that report is already in transit, its
+/// lower number keeps it from overwriting the new one.
 fn repeat_answer(context: &mut StepContext, answer: IntentResult) {
     let current = database(context);
     let Some(work) = &mut context.ledger.work else {
@@ -274,15 +284,16 @@ pub(super) fn send_reports(context: &mut StepContext) {
 pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
     context.ledger.outbox.retain_mut(|pending| {
         let is_notice = matches!(pending.report, Report::Noticed(_));
-        // The sequence number can stay, because the log never applied it under the old
-        // generation.
-        // A loss is never dropped, so it must not keep a generation that the log rejects as too new.
+        // Move a notice to the cluster's generation. Its sequence number can stay, because the log
+        // never applied it under the old generation. A loss also moves if its generation is newer than
+        // the cluster's. The log would reject it as too new, and a loss is never dropped.
         if is_loss(pending) || (is_notice && pending.generation < applied.generation) {
             pending.generation = applied.generation;
         }
         let is_unapplied = pending.sequence > applied.sequence;
         let is_obsolete = pending.generation < applied.generation;
-        // The log never saw the database's state in this answer, so a notice must repeat it.
+        // This answer is dropped, so the cluster never sees the database's state in it. Forget that the
+        // state was reported, so that `report_changes` sends it again.
         if is_unapplied && is_obsolete && matches!(pending.report, Report::Finished { .. }) {
             context.ledger.reports.database = None;
         }
@@ -290,8 +301,12 @@ pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
     });
 }
 
-/// Drops a rejected report, unless the plan is waiting for it. Such a report may be accepted
-/// later, and dropping it would stall the plan. A loss stays too, if the cluster can record it.
+/// Handles the log's rejection of the report with this `sequence`. The report is dropped, with two
+/// exceptions:
+///
+/// - The plan is waiting for the report. The log may accept it later, and dropping it would stall the
+///   plan.
+/// - The report is a loss of data, which the operator must not miss.
 pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) {
     let applied = context.memory.applied.clone();
     context.ledger.outbox.retain(|pending| {
@@ -310,7 +325,8 @@ pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) 
         );
         let is_kept =
             pending.sequence != sequence || (is_essential && is_awaited) || is_loss(pending);
-        // As in `prune_outbox`, a notice must repeat the state in a dropped answer.
+        // As in `prune_outbox`, make `report_changes` send the database's state from a dropped answer
+        // again.
         if !is_kept && matches!(pending.report, Report::Finished { .. }) {
             context.ledger.reports.database = None;
         }

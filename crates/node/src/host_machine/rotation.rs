@@ -1,8 +1,8 @@
 //! Tracks whether the node is in rotation, which means that load balancers may send it clients.
 //!
-//! Two things take a node out of rotation: the daemon's readiness, which load balancers poll, and a
-//! drain of the database itself. Balancers follow a change of readiness only after a delay, so the
-//! steps of an update wait for them.
+//! Two things take a node out of rotation. The daemon can report "not ready" on the readiness endpoint
+//! that load balancers poll, and it can tell the database itself to drain. Load balancers notice a
+//! change of readiness only after a delay, so the steps of an update wait for them.
 
 use std::collections::BTreeSet;
 
@@ -44,18 +44,21 @@ impl Rotation {
     }
 }
 
-/// What the driver last reported about the load balancers.
+/// What the host's event loop last reported about the load balancers.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Balancers {
-    /// See `Input::Balancers`.
+    /// The readiness that all load balancers have acknowledged, if they have.
     pub acknowledgement: Option<Acknowledgement>,
-    /// See `Input::SkippedWaits`.
+    /// The waits that this host may skip, because it has no load balancer or makes clients wait during
+    /// a restart.
     pub skipped_waits: BTreeSet<BalancerWait>,
 }
 
 impl StepContext<'_> {
-    /// Whether the load balancers can be assumed to follow the node's readiness, which has not
-    /// changed since `since_ms`. That is so once all have acknowledged it, or after `wait`.
+    /// Whether the load balancers can be assumed to have noticed the node's readiness, which has not
+    /// changed since `since_ms`. That is so once all of them have acknowledged it, or once the plan's
+    /// time for `wait` has passed, or if that wait is skipped. `work` is the update or drain in
+    /// progress.
     pub(crate) fn balancers_follow(&self, work: &Work, since_ms: u64, wait: BalancerWait) -> bool {
         let is_acknowledged =
             self.memory
@@ -70,15 +73,16 @@ impl StepContext<'_> {
             || self.elapsed(since_ms) >= wait.duration(&work.intent.deadlines).0
     }
 
-    /// Whether the work skips `wait`. An operator's drain skips nothing, because it makes no client
-    /// wait.
+    /// Whether `work` skips `wait`. Skipping is safe only for an update or a rollback, whose restart
+    /// makes late clients wait. An operator's drain has no target binary and makes no client wait, so
+    /// it skips nothing.
     pub(crate) fn skips(&self, work: &Work, wait: BalancerWait) -> bool {
         work.intent.goal.target_binary().is_some()
             && self.memory.balancers.skipped_waits.contains(&wait)
     }
 
-    /// Puts the node in or out of rotation. A node whose data is not verified always stays out, so
-    /// that clients never read an incomplete database.
+    /// Puts the node in or out of rotation. The node stays out until its data has passed the checks
+    /// that follow a restart, so that clients never read an incomplete database.
     pub(crate) fn set_ready(&mut self, ready: bool) {
         let ready = ready && !data_checks::is_comparison_due(self);
         if self.ledger.rotation.ready != ready {

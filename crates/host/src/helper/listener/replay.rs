@@ -1,8 +1,12 @@
-//! The listener's replay: once the restarted database is up, it delivers the SQL statements that
-//! peers replicated meanwhile, one at a time and oldest first.
+//! Replays stored writes to a restarted database.
 //!
-//! New statements queue behind the stored ones, so the order is kept. If they arrive faster than
-//! the replay delivers, they are let past the queue instead, and the report to the daemon says so.
+//! While the database is down, the *listener* process accepts the SQL statements that peers replicate
+//! to it, and stores them in a queue. Once the database (the *upstream*) is up and the daemon allows
+//! the replay, this file delivers them, one at a time and oldest first.
+//!
+//! New statements queue behind the stored ones, so the order is kept. If they arrive faster than the
+//! replay delivers, they bypass the queue instead (`is_overtaking`), and the listener reports that
+//! reordering to the daemon.
 
 use std::time::Duration;
 
@@ -40,8 +44,9 @@ impl Progress {
 }
 
 impl Listener {
-    /// Whether the replay can start. Without peers there is nothing to deliver, and the database
-    /// may use TLS, which the listener does not speak. An open port then suffices.
+    /// Whether the replay can start, which normally needs a passed health check. Without peers, an open
+    /// port suffices: there is nothing to deliver, and the database may use TLS, which the listener's
+    /// health check does not support.
     pub(super) async fn is_database_up(&self) -> bool {
         match self.settings.peers.is_empty() {
             true => self.upstream.is_listening().await,
@@ -49,11 +54,14 @@ impl Listener {
         }
     }
 
-    /// Delivers writes until none is left or the daemon begins another restart. Returns false if
-    /// the database fails. Sets `progressed_at` after each statement that the database has handled.
+    /// Delivers the stored statements. Returns true once the queue is empty, or if the daemon has
+    /// suspended the replay for another restart (the lease is not `is_released`). Returns false if the
+    /// database did not handle a statement. Sets `progressed_at` after each statement that it did
+    /// handle.
     pub(super) async fn replay(&self, progressed_at: &mut Instant) -> Result<bool> {
-        // Each call measures its own progress. An HTTP 429 or 503 ends the call, and is no reason
-        // to give up the order of the writes: `Upstream::replay_source` handles a rate limit.
+        // Each call measures its progress from the start. An HTTP 429 or 503 ends the call, so time
+        // lost to such responses never counts as a stall that would reorder the writes.
+        // `Upstream::replay_source` deals with a rate limit instead.
         let mut progress = Progress::default();
         loop {
             let mut guard = self.state.lock().await;
@@ -68,13 +76,14 @@ impl Listener {
             let Some(statement) = block_in_place(|| queue.begin_delivery())? else {
                 return Ok(true);
             };
-            // Peers can store further writes during the delivery.
+            // Unlock the queue, so that peers can add statements during the delivery.
             drop(guard);
             let delivery = self.upstream.deliver(statement).await;
             if let Some(queue) = self.state.lock().await.queue.as_mut() {
                 block_in_place(|| queue.finish_delivery(delivery))?;
             }
-            // Only these two show that the database handles statements.
+            // `Rejected` means that the database ran the statement and returned an error. After any
+            // other outcome than these two, the database is not accepting statements.
             if !matches!(delivery, Delivery::Applied | Delivery::Rejected) {
                 return Ok(false);
             }

@@ -1,8 +1,8 @@
 //! Forecasts how long this node's restart and its rollback will take.
 //!
-//! The figures come from the *rehearsal*, which times a restart on a copy of the data, and from the
-//! last real restart. The host reports them to the cluster for its estimates, and warns the
-//! operator if clients would wait too long.
+//! The figures come from the last real restart and from the *rehearsal*, which times a restart by
+//! running the binaries on a copy of the data (a *trial*). The host reports them to the cluster, which
+//! estimates a plan's duration from them. It also warns the operator if clients would wait too long.
 
 use std::time::Duration;
 
@@ -21,12 +21,14 @@ use crate::protection::session::Session;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Forecasts {
-    /// The forecast of the last rehearsal, if it has timed a restart.
+    /// The restart time that the last rehearsal has forecast. `None` if that rehearsal timed no
+    /// restart.
     restart_ms: Option<u64>,
     /// The real time of the last planned restart.
     measured_ms: Option<u64>,
-    /// `measured_ms`, or the forecast of a later rehearsal if that is longer. A shorter forecast
-    /// does not count, because only a real restart includes the process manager's time.
+    /// The best estimate of the next restart: `measured_ms`, or the forecast of a later rehearsal if
+    /// that is longer. A shorter forecast is ignored, because a rehearsal omits the time that the
+    /// process manager takes.
     expected_ms: Option<u64>,
     rollback: RollbackForecast,
     /// The longest time that a trial's process has taken to save its data and exit.
@@ -55,6 +57,7 @@ impl Forecasts {
         self.longest_save_ms = self.longest_save_ms.max(Some(took.as_millis() as u64));
     }
 
+    /// Discards the last rehearsal's forecast, because a new rehearsal is starting.
     pub(super) const fn forget_forecast(&mut self) {
         self.restart_ms = None;
     }
@@ -70,18 +73,21 @@ impl Forecasts {
         self.rollback.add_restart(took);
     }
 
+    /// Returns how long the rehearsal that precedes a rollback is expected to take.
     pub(crate) fn rollback_rehearsal_ms(&self) -> Option<u64> {
         self.rollback.rehearsal_ms()
     }
 
+    /// Returns how long the restart of a rollback is expected to take.
     pub(crate) fn rollback_restart_ms(&self) -> Option<u64> {
         self.rollback.restart_ms()
     }
 }
 
 impl Session<'_> {
-    /// Stores the forecasts that follow from this session's rehearsal, whose findings are `findings`.
-    /// Does nothing unless a trial has timed the restart.
+    /// Stores the forecasts that follow from the rehearsal that this session (one step of the data
+    /// checks) has just run. `findings` are that rehearsal's notes, which include the old binary's
+    /// restart time. Does nothing unless a trial has timed the restart.
     ///
     /// Returns a warning for the operator if clients will have to wait long for the restart.
     pub(in crate::protection) async fn record_forecast(
@@ -91,6 +97,8 @@ impl Session<'_> {
         findings: &[Finding],
     ) -> Option<Finding> {
         let times = self.observations.times?;
+        // Clients already wait before the stop, while the host counts the live records and converts any
+        // data for an older binary.
         let live_count = self.observations.live_count_time.unwrap_or_default();
         let before_stop = live_count + self.observations.conversion;
         let restart = times.client_wait(before_stop, probing_time(task, deadlines));
@@ -98,8 +106,9 @@ impl Session<'_> {
         let load = &self.observations.load;
         tracing::info!(forecast_ms, ?live_count, ?times, ?load, "timed the restart");
 
-        // A busy machine inflates the forecast. It may pause the plan only if requests would fail
-        // even without the delay that other work can explain.
+        // A forecast that clients' requests will fail pauses the plan for the operator's review. Other
+        // work on the machine inflates the forecast, so `is_timing_valid` allows that pause only if
+        // requests would still fail after the delay from that work is subtracted.
         let without_delay = load.undisturbed(restart);
         let warning = without_delay.and_then(|it| Finding::of_wait(it.as_millis() as u64));
         self.observations.is_timing_valid =
@@ -138,7 +147,8 @@ impl Session<'_> {
 }
 
 /// Returns the time from the first to the last of the health probes that the restarted database must
-/// pass. A rollback probes in quick succession, unless the operator has set an interval.
+/// pass. A rollback probes in quick succession, so its time counts as zero, unless the operator has set
+/// an interval.
 fn probing_time(task: &DataTask, deadlines: &Deadlines) -> Duration {
     let has_default_interval = deadlines.health_interval == Deadlines::default().health_interval;
     if task.is_rollback && has_default_interval {

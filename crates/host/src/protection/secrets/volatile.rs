@@ -26,16 +26,21 @@ const COUNT_INTERVAL: Duration = Duration::from_secs(60);
 /// counting a large database adds little load.
 const COUNT_PAUSE_FACTOR: u32 = 100;
 
-/// Counts one process of a database without a data directory, as rarely as its changes allow.
+/// Schedules the counts of one process of a database without a data directory. It counts once per
+/// `COUNT_INTERVAL` at most, unless `totals` change.
 #[derive(Default)]
 pub(super) struct VolatileWatch {
     next_count: Option<Instant>,
-    /// The database's cheap overall totals at the last count. A change triggers a count at once.
+    /// The numbers of keys, documents, rows, secrets and transit keys at the last count. They are cheap
+    /// to read, so a change in them triggers a count at once.
     totals: Option<[u64; 5]>,
 }
 
-/// Returns the models that have records, or `None` if the count failed.
+/// Counts the running database, and returns the models whose records a restart would erase. If the
+/// daemon cannot log in, it returns the models that may have records. Returns `None` after any other
+/// failure.
 pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSet<String>> {
+    // Only the presence of records matters, so the count needs no earlier results and no files.
     let context = Context {
         server: Server::Live {
             started_unix_ms: 0,
@@ -48,11 +53,11 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
     };
     match adapter.count(&context, async { Ok(None) }).await {
         Ok((reading, _)) => {
-            // What would be lost against an empty database is everything that has records.
+            // A comparison with an empty database lists every model that has records as lost.
             let losses = reading.losses(&Reading::default()).into_iter();
             let mut models: BTreeSet<_> = losses.map(|loss| loss.model).collect();
-            // Each start creates the administrator from the environment, so a restart does not lose
-            // it.
+            // With this variable, each start creates the administrator again. If that is the only user,
+            // a restart loses no user.
             if launch.environment.contains_key("AEGIS_ADMIN_USERNAME")
                 && reading.total("users") == Some(1)
             {
@@ -60,7 +65,8 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
             }
             Some(models)
         }
-        // Without a login, every model may have records.
+        // Without a login nothing can be counted, so assume records in every model that all Aegis
+        // versions have. `added_models` are left out, because this database may not have them.
         Err(why) if why.is_login() => {
             let stored: BTreeSet<_> = adapter.model_files().into_keys().collect();
             Some(&(&stored - &adapter.added_models()) | &adapter.models_in_memory())
@@ -70,7 +76,8 @@ pub(crate) async fn models(adapter: &Adapter, launch: &Launch) -> Option<BTreeSe
 }
 
 impl VolatileWatch {
-    /// Stores the models in which the holder of `state` has records, if they may have changed.
+    /// Counts the database if a count is due, and stores in the carry which models have records.
+    /// `state` is the caller's earlier snapshot of `state_file`, which is not locked during the count.
     pub(crate) async fn update(
         &mut self,
         site: &Site,
@@ -83,8 +90,9 @@ impl VolatileWatch {
             return Ok(());
         };
         let in_memory = site.adapter.models_in_memory();
-        // The totals only serve to notice the first records quickly. Once a model other than the
-        // exportable ones in memory has records, any restart is reported as a loss, so skip them.
+        // `in_memory` are the models, such as the secrets, that the host can export from the process.
+        // The totals serve to notice the first record in any other model quickly. Once there is one,
+        // every restart is reported as a loss anyway, so the totals are no longer read.
         let totals = match holder.volatile().is_subset(&in_memory) {
             true => site.adapter.as_aegis()?.totals().await,
             false => None,

@@ -1,11 +1,21 @@
-//! Reviews an outage that no listener covered, such as a reboot, before its possible loss is reported.
-//! `data::missed_writes` in the `node` crate decides.
+//! Finds out whether a node really missed replicated writes during an outage, before the host reports a
+//! possible loss.
 //!
-//! | `Record::review` | Each pass | Ends |
+//! During a plan, the host samples the database regularly. An *outage* is a period in which the
+//! database was down and no listener process stored the writes that its peers replicated, as in a
+//! reboot. The *review* then compares a digest of each peer's SQL files with the digest from before the
+//! outage. If none has changed, no write was missed. Otherwise the tables' row counts may show *gaps*,
+//! which are rows that this node lacks.
+//!
+//! This file gathers that evidence, and `data::missed_writes` in the `node` crate returns the verdict.
+//! The state is stored in a `Record`, which `RecordGuard` locks. `advance_review` runs after each
+//! sample:
+//!
+//! | `Record::review` | What `advance_review` does | The state ends |
 //! |---|---|---|
-//! | None | Keeps the digests of the peers' SQL up to date | When a sample finds an outage |
-//! | `Open` | Asks the peers once the outage is over. Only health samples show the possible loss | With the verdict |
-//! | `Closed` | Ignores further signs of the same outage, which an operator may have acknowledged | When the outage is over |
+//! | `None` | Keeps the peers' digests up to date | When a sample finds an outage |
+//! | `Open` | Waits for the outage to end, then asks the peers. Meanwhile the possible loss appears only in the host's health samples | With the verdict |
+//! | `Closed` | Ignores the rest of the outage, so that a loss that an operator has acknowledged is not reported again | When the outage is over |
 
 use std::time::Duration;
 
@@ -31,28 +41,34 @@ use crate::protection::state::State;
 
 /// How often the digests are read during a plan. Each reading makes every peer read its SQL files.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(15);
-/// The pause before the peers are asked again for something that they could not provide.
+/// The pause before the peers are asked again for a digest or row counts that they could not provide.
 const RETRY_PAUSE: Duration = Duration::from_millis(2_100);
-/// How long a drain keeps asking. A peer has no digest for two seconds after each write or periodic save,
-/// and one of these can follow the other.
+/// How long a drain keeps asking for missing digests. A peer has no digest for two seconds after a
+/// write, and for two seconds after a periodic save, which may follow that write.
 const DRAIN_RETRY_TIME: Duration = Duration::from_secs(4);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Review {
-    /// The outage is the only cause of the possible loss in `Record::unreported`.
+    /// The verdict is pending. The outage is the only cause of the possible loss in
+    /// `Record::unreported`, so a verdict that nothing was missed may remove that loss.
     Open,
-    /// The loss stands.
+    /// The loss will be reported: the verdict has confirmed it or could not rule it out, or it has
+    /// another cause too.
     Closed,
 }
 
-/// What this daemon is waiting for. A new daemon begins every wait again.
+/// The review's timers and its background task. They are not stored, so a restarted daemon begins every
+/// wait again.
 #[derive(Default)]
 pub(super) struct Waits {
+    /// The task that is reading the peers' digests.
     refresh: Option<JoinHandle<SqlDigests>>,
+    /// When the last such task started.
     refreshed_at: Option<Instant>,
-    /// When the open review first saw the outage going on, and when it first saw it over.
+    /// When the open review first saw the outage going on.
     ongoing_since: Option<Instant>,
+    /// When the open review first saw that the outage was over.
     ended_at: Option<Instant>,
     /// When the open review last asked the peers.
     asked_at: Option<Instant>,
@@ -63,6 +79,7 @@ fn elapsed_ms(since: &mut Option<Instant>) -> u64 {
     since.get_or_insert_with(Instant::now).elapsed().as_millis() as u64
 }
 
+/// Asks every peer for its digest. A peer that provides none is left out.
 async fn read_digests(link: &dyn ClusterLink) -> SqlDigests {
     let requests = link.peers().into_iter().map(|peer| async move {
         let digest = link.sql_digest_of(&peer).await?;
@@ -100,29 +117,34 @@ impl RecordGuard<'_> {
 
     pub(super) fn open_review(&mut self) {
         self.review = Some(Review::Open);
-        // A reading that is still running may include writes from the outage.
+        // Also discard a refresh that is still running. Its digests may include writes from the outage,
+        // and would then hide them.
         self.cache.waits = Waits::default();
     }
 
-    /// Whether the database receives the peers' writes itself, and none is left to deliver.
+    /// Whether the outage is over: the database is up, and the listener neither holds back nor has to
+    /// deliver any write.
     pub(super) fn is_up_to_date(&self) -> bool {
         !self.outage_detector.is_down() && self.is_idle()
     }
 
-    /// Takes the step in the table at the top of this file. It must follow a sample.
+    /// Performs the action in the table at the top of this file. The caller must take a sample first,
+    /// so that `is_up_to_date` is current.
     pub(super) async fn advance_review(&mut self) -> Result<(), DataError> {
+        // If no peer replicates to this node, it cannot miss writes.
         if self.listener_with_peers().is_none() {
             self.review = None;
             return Ok(());
         }
         let is_over = self.is_up_to_date();
         if is_over && self.review.is_some() {
-            // The report of a listener that the outage killed belongs to this review.
+            // If the outage killed the listener, its report describes the same outage. Collect it now,
+            // so that the verdict covers it and it does not count as a second loss later.
             self.collect_report().await?;
         }
         match self.review {
             None if is_over => self.refresh_digests().await,
-            // The outage has turned out to be harmless for another reason.
+            // The possible loss was withdrawn elsewhere, so there is nothing left to review.
             Some(Review::Open) if !self.unreported.contains(&possible_loss()) => self.review = None,
             Some(Review::Open) => {
                 if let Some(verdict) = self.judge(is_over).await? {
@@ -135,8 +157,11 @@ impl RecordGuard<'_> {
         Ok(())
     }
 
-    /// Reads the digests in the background, because a slow peer must not delay the samples. The pass
-    /// that accepts them has just seen that the node missed nothing while they were read.
+    /// Starts a background task that reads the peers' digests, or stores the result of a finished one.
+    /// A slow peer therefore does not delay the samples.
+    ///
+    /// The caller has just seen that no outage occurred while the task ran, so this node has every
+    /// write that these digests include.
     async fn refresh_digests(&mut self) {
         let link = self.site.link.clone();
         let waits = &mut self.cache.waits;
@@ -152,10 +177,13 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Returns `None` while the review must wait.
+    /// Returns the verdict on the outage, or `None` while the review must wait. If the outage does not
+    /// end or the peers do not respond in time, the verdict is a possible loss.
     async fn judge(&mut self, is_over: bool) -> Result<Option<Verdict>, DataError> {
         let link = &self.site.link;
+        // `is_known` is false until this daemon has loaded the cluster state, which lists the peers.
         let is_known = link.applied().is_some();
+        // If no peer is a member of the cluster, no daemon can prove that the outage was harmless.
         if is_known && link.peers().is_empty() {
             return Ok(Some(Verdict::PossibleLoss));
         }
@@ -172,15 +200,20 @@ impl RecordGuard<'_> {
         Ok(judge_ended(evidence, waited_ms))
     }
 
+    /// Compares the peers' digests with those from before the outage, and their row counts with this
+    /// node's.
     async fn gather_evidence(&self) -> Result<Evidence, DataError> {
         let site = self.site;
         let members = Vec::from_iter(site.link.peers().into_iter().map(|peer| peer.name));
         let targets = replication_targets(&State::load(&site.helper).await?);
+        // Tables that already differed from a peer's before the outage say nothing about it, so they
+        // are left out of the gaps.
         let known = self.coverage.as_ref().map(|it| it.row_gaps.clone());
         let known = known.unwrap_or_default();
         let (digests, comparison) =
             tokio::join!(read_digests(&*site.link), compare_for_plan(site, &known));
-        // A database in `--peers` that is not a member has no daemon to ask.
+        // If the database has more peers than the cluster has members, one of them has no daemon that
+        // could provide its digest.
         let peers = match targets.len() > members.len() {
             true => PeersSql::MayHaveChanged,
             false => self.peer_digests.compare(&digests, &members),
@@ -192,6 +225,8 @@ impl RecordGuard<'_> {
         })
     }
 
+    /// Closes the review. The possible loss stays, is withdrawn, or is replaced with the gaps that were
+    /// found.
     fn apply(&mut self, verdict: Verdict) {
         self.review = Some(Review::Closed);
         match verdict {

@@ -18,8 +18,8 @@ pub fn filled(files: &OtherFiles) -> impl Iterator<Item = (&String, &OtherFile)>
     files.iter().filter(|(_, file)| !file.content.is_empty())
 }
 
-/// Returns the files with new content: no `earlier` listing has the same content under the same
-/// name, digits aside.
+/// Returns the files with new content. Content is new unless an `earlier` listing has it under the same
+/// path, ignoring digits. It is compared by its `Measure`, a summary of the file's data.
 pub fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'a str> {
     let identity =
         |(path, file): (&String, &OtherFile)| (without_digits(path), file.content.measure);
@@ -31,9 +31,11 @@ pub fn gained<'a>(files: &'a OtherFiles, earlier: &[&OtherFiles]) -> BTreeSet<&'
         .collect()
 }
 
-/// Returns the files of `before` that have lost their content in `after`. A file has kept it if it
-/// is still there and has not shrunk drastically, or if it is gone and a new file of its `family`
-/// is large enough to hold it.
+/// Returns the files of `before` that have lost their content in `after`. A file has kept its content
+/// in two cases:
+///
+/// - It still exists, and has not shrunk too much to hold its data (`collapses_to`).
+/// - It is gone, but a new file of the same `family` is large enough to hold its data.
 pub fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a str> {
     let mut new_files_by_family = BTreeMap::<_, Vec<_>>::new();
     for (path, file) in filled(after).filter(|(path, _)| !before.contains_key(*path)) {
@@ -58,8 +60,9 @@ pub fn emptied<'a>(before: &'a OtherFiles, after: &OtherFiles) -> BTreeSet<&'a s
         .collect()
 }
 
-/// Returns the entries in which a binary opened or deleted a file, during a test run between these
-/// two listings. Returns `None` if it is unknown for any file whether the binary opened it.
+/// Returns the entries in which a binary opened or deleted a file. `before` and `after` are the
+/// listings from before and after a test run of that binary. Returns `None` if any file in `after` has
+/// no record of whether it was opened.
 pub fn used_entries<'a>(
     before: &'a OtherFiles,
     after: &'a OtherFiles,

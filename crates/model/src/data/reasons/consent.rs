@@ -1,5 +1,5 @@
-//! Checks whether an operator has accepted a loss of data, and words the option that would accept
-//! it.
+//! Checks whether an operator has accepted a loss of data. If not, it formats the `--accept-loss`
+//! option that would accept the loss.
 //!
 //! A plan refuses to lose data unless `--accept-loss` names each affected *model*: a kind of data
 //! such as `sql` or `vault`. The name `other-files` stands for the files that belong to no known
@@ -18,16 +18,17 @@ use crate::plans::data_policy::DataPolicy;
 pub struct Consent {
     /// The models to accept, including those that were accepted already.
     pub models: BTreeSet<String>,
-    /// An automatic rollback was refused. There is no command to add the option to, so the advice
-    /// names one.
+    /// Whether the refused plan is an automatic rollback. The operator then typed no command to add the
+    /// option to, so the message tells them to run `aegis-updates rollback`.
     pub is_automatic: bool,
 }
 
 impl Consent {
-    /// Decides whether `policy` allows a loss in the models `at_stake`, and otherwise returns the
-    /// option that would. Every refusal of a loss gets its `Consent` here.
+    /// Checks that `policy` accepts a loss in all of the models `at_stake`. Otherwise returns the
+    /// option that would accept it. Every refusal of a loss gets its `Consent` here.
     ///
-    /// `--accept-loss other-files` also covers the models `in_other_files`.
+    /// `in_other_files` are the models that `--accept-loss other-files` also covers, because a host
+    /// that does not know these models counts their files as `other-files`.
     pub fn check(
         policy: &DataPolicy,
         at_stake: &BTreeSet<String>,

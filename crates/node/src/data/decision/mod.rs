@@ -1,10 +1,13 @@
-//! Decides what happens to a node's data before a binary starts: nothing, a restore, a conversion
-//! or a refusal. Every update, restart, retry and rollback comes here. The functions are pure. If
-//! one lacks a fact, it returns a `Stop` that asks for it, and the caller decides again.
+//! Decides what happens to a node's data before a binary starts: nothing, a restore, a conversion or a
+//! refusal. Every update, restart, retry and rollback (the *task*) is decided here. The functions are
+//! pure. If one lacks a fact, it returns a `Stop` that asks for the fact, and the caller gathers it and
+//! calls the function again.
 //!
 //! - A *model* is a kind of data, such as `sql`, `documents` or `vault`.
-//! - The *target* is the binary to start, and the *writer* is the one that last ran on the files.
-//! - A *trial* runs binaries on a private copy of the data, to find out what they can read.
+//! - The *target* is the binary to start, and the *writer* is the binary that last ran on the files.
+//! - A *copy* is the data directory as the host saved it before an earlier start.
+//! - A *trial* runs binaries on a scratch copy of the data, to find out what they can read.
+//! - A binary is *unverified* from its start until its data has passed the checks after that start.
 //! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 //!
 //! `decide` has three steps:
@@ -16,8 +19,8 @@
 //! An automatic rollback (`DataPolicy::recovery`) has no consent, so it proceeds only if it keeps
 //! everything. The exception is a database without a data directory: see `without_directory`.
 //!
-//! `--accept-loss` covers the models that it names. `other-files` also covers the models in
-//! `Layout::in_other_files`. `Facts::consent_covers` tests for both.
+//! `--accept-loss` covers the models that it names. The special name `other-files` covers the files
+//! that belong to no known model, and also the models in `Layout::in_other_files`.
 
 pub(super) mod after_crash;
 pub mod carry_step;
@@ -51,17 +54,21 @@ use crate::data::evidence::{Facts, Live, Situation, Stop, lost_with_process};
 /// What a task restores.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum RestoreChoice {
-    /// `--restore-copy` restores the models in `--accept-loss`, and loses their later changes.
+    /// `--restore-copy` restores the models that `--accept-loss` names from this copy. Their changes
+    /// since the copy are lost.
     NamedModels(CopyId),
-    /// An update or a restart loses only what the target cannot read.
+    /// An update or a restart restores nothing, and loses only what the target cannot read.
     Nothing,
-    /// The rollback of `--back-up-data` restores every file, and loses all later changes.
+    /// The rollback of a plan with `--back-up-data` restores every file from this copy. All changes
+    /// since the copy are lost.
     WholeCopy(CopyId),
-    /// Any other rollback restores what can be neither read nor converted.
+    /// Any other rollback restores only the models that the target cannot read, and that cannot be
+    /// converted to its format.
     UnreadableModels,
 }
 
-/// Chooses what a task restores. It needs no counts, so it also serves a database that has none.
+/// Chooses what a task restores. It uses no record counts, so it also works for a database that cannot
+/// be counted.
 pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreChoice {
     let whole_copy = newest(copies, CopyKind::WholeDirectory, task.target);
     match (&task.policy.restore_copy, whole_copy) {
@@ -75,8 +82,9 @@ pub(super) fn choose_restore(task: &DataTask, copies: &[CopyInfo]) -> RestoreCho
 /// Returns the permission to start, a fact that is still needed, or the reason to refuse.
 pub(crate) fn decide(facts: &Facts) -> Result<Start, Stop> {
     match propose(facts).and_then(|proposal| add_common_losses(facts, proposal)) {
-        // `NotRehearsed` advises `--skip-rehearsal`. If a trial has already found fewer records
-        // than expected, that would skip the check that has just seen a loss.
+        // If a needed trial cannot run, the message of `NotRehearsed` advises `--skip-rehearsal`. That
+        // advice is dangerous if an earlier trial has already found too few records, because it would
+        // hide the loss. Report a plain failure in that case.
         Err(Stop::Objection(Objection::NotRehearsed(why))) if facts.has_seen_shortfall() => {
             Err(Objection::Failed(why).into())
         }
@@ -84,7 +92,9 @@ pub(crate) fn decide(facts: &Facts) -> Result<Start, Stop> {
     }
 }
 
-/// Confirms or refuses an earlier decision, now that the database has exited and saved everything.
+/// Checks an earlier decision (`start`) again after the database has exited. Its last save may have
+/// changed the files that belong to no known model, so their losses are computed again and need
+/// consent.
 pub(super) fn decide_after_stop(facts: &Facts, start: &Start) -> Result<Start, Stop> {
     let mut start = start.clone();
     let losses = other_files::losses(facts, &mut start)?;
@@ -108,8 +118,9 @@ pub(super) fn decide_manual_stop(facts: &Facts) -> Result<Start, Stop> {
     decided
 }
 
-/// Decides whether a database backup may replace the data. By requesting it, the operator gives up
-/// the writes since the backup. What exists only in memory is in no backup, so it needs consent.
+/// Decides whether a database backup may replace the data. By requesting the restore, the operator has
+/// given up the writes since the backup. Data that exists only in memory is in no backup, so its loss
+/// still needs consent.
 pub(super) fn decide_backup_restore(facts: &Facts) -> Result<Start, Stop> {
     require_consent(
         facts,
@@ -117,12 +128,14 @@ pub(super) fn decide_backup_restore(facts: &Facts) -> Result<Start, Stop> {
     )
 }
 
-/// Returns the start that the task calls for, and what it would lose of the stored models.
+/// Returns the start that the task calls for, and the records that this start would lose from the
+/// models that are stored in files.
 fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     let mut proposed = match choose_restore(&facts.task, &facts.copies) {
         _ if facts.layout.storage != Storage::Directory => keep_files(without_directory(facts)?),
         RestoreChoice::NamedModels(copy) => named_models::propose(facts, &copy)?,
         RestoreChoice::Nothing => forward::propose(facts)?,
+        // A whole copy replaces every file, so it needs none of the extra restore below.
         RestoreChoice::WholeCopy(copy) => return whole_copy::propose(facts, &copy),
         RestoreChoice::UnreadableModels => rollback::propose(facts)?,
     };
@@ -134,7 +147,8 @@ fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     Ok(proposed)
 }
 
-/// Adds what any start can lose: files that no model explains, unsaved records, and memory.
+/// Adds the losses that any start can cause: files that belong to no known model, unsaved records, and
+/// the data in memory.
 fn add_common_losses(facts: &Facts, proposal: Proposal) -> Result<Proposal, Stop> {
     let mut start = proposal.start;
     let losses = merge(proposal.losses, other_files::losses(facts, &mut start)?);
@@ -162,11 +176,11 @@ fn add_exit_losses(
     merge(losses, Vec::from_iter(moved_writes(facts)))
 }
 
-/// Returns the loss that a load balancer causes by moving the node's clients to another node. Their
-/// unreplicated writes stay on that node when they return.
+/// Returns the loss that a load balancer causes by moving the node's clients to another node during the
+/// drain. Writes that Aegis does not replicate stay on that other node when the clients return.
 ///
-/// A repair (a rollback, a restore, or a restart of unverified data) is exempt, because the clients
-/// have already moved, or the node serves them the wrong data.
+/// A repair (a rollback, a restore, or a restart after an unverified binary) is exempt. Either the
+/// clients have already moved, or the node is serving them the wrong data.
 fn moved_writes(facts: &Facts) -> Option<Loss> {
     let task = &facts.task;
     let is_repair = task.is_rollback
@@ -178,9 +192,9 @@ fn moved_writes(facts: &Facts) -> Option<Loss> {
 /// Adds a possible loss of time series points, for a running database without a data directory. No
 /// count shows the points of unregistered metrics, so such a database is never assumed to be empty.
 ///
-/// This loss alone does not block an automatic rollback, or a failed release could never be
-/// replaced. If that rollback is refused anyway, the consent that it asks for must include the
-/// points.
+/// An automatic rollback has no consent, so this possible loss would block every one, and a failed
+/// release could never be replaced. For such a rollback, the points are therefore added only if other
+/// losses refuse it anyway. The refusal then names all the consent that the operator needs.
 fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
     let may_have_points = facts.layout.storage == Storage::Memory
         && facts.situation == Situation::Verified
@@ -191,8 +205,9 @@ fn add_uncounted_points(facts: &Facts, losses: Vec<Loss>) -> Vec<Loss> {
     merge(losses, vec![Loss::new(POINTS_MODEL, Amount::Uncounted)])
 }
 
-/// Returns the proposed start if the policy accepts every loss, with a finding for each. Otherwise
-/// returns a refusal that lists the other losses, and the consent that they need.
+/// Returns the proposed start if the consent covers every loss, and adds a note for the operator (a
+/// `Finding`) about each. Otherwise returns a refusal that lists the losses without consent, and the
+/// option that would accept them.
 fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
     let Proposal { losses, mut start } = proposal;
     let policy = &facts.task.policy;
@@ -211,8 +226,9 @@ fn require_consent(facts: &Facts, proposal: Proposal) -> Result<Start, Stop> {
         _ if refused.iter().any(|loss| is_caused_by_release(facts, loss)) => Action::BadRelease,
         Storage::Directory | Storage::Unknown => Action::Restart,
     };
-    // If a model was neither counted nor exported, a failed login is the likely reason, so the
-    // refusal names it.
+    // The host must log in to count and export the models in memory. If such a model is uncounted and
+    // the login has failed, the refusal names the login as the cause. Without a data directory, a login
+    // would not save the data, so it is not named.
     let needs_export = facts.layout.storage != Storage::Memory
         && refused.iter().any(|loss| loss.amount == Amount::Uncounted);
     let login = facts.live.failure().filter(|why| why.is_login());
@@ -233,8 +249,9 @@ fn ends_with_process(facts: &Facts, loss: &Loss) -> bool {
     facts.live != Live::Stopped && (is_volatile || loss.is_unsaved())
 }
 
-/// Whether a newer binary fails to read stored records that the current one reads. An older binary
-/// is not at fault for that, and any restart loses what is only in memory.
+/// Whether the new release is to blame for `loss`: the task is an upgrade, and the target fails to read
+/// stored records. The release is not blamed for a downgrade, a requested restore, records that were
+/// already missing, or data that any restart loses.
 fn is_caused_by_release(facts: &Facts, loss: &Loss) -> bool {
     let task = &facts.task;
     let is_upgrade =
@@ -260,20 +277,23 @@ fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
         return Err(Objection::NoSuchCopy(copy.clone()).into());
     }
     match (&facts.live, facts.layout.storage) {
-        // The verified process is gone, and its successor has not passed verification. Without a
-        // copy, the host cannot tell whether clients have written to that successor. Assuming that
-        // they have would block the automatic rollback of every failed release, so no loss is
-        // counted. As a result, a database in memory loses any such writes without further consent.
+        // An unverified binary has run, as in the rollback of a failed update. Without a copy, the host
+        // cannot tell whether clients have written to that binary. Assuming that they have would block
+        // the automatic rollback of every failed release, so no loss is counted. A database without a
+        // data directory therefore loses any such writes without further consent.
         _ if facts.situation != Situation::Verified => Ok(Vec::new()),
+        // No process runs, so the start erases nothing.
         (Live::Stopped, _) => Ok(Vec::new()),
         // The next process starts empty, so every record is lost.
         (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
+        // The count has failed, so any of these models may have records.
         (Live::Uncounted { .. }, Storage::Memory) => {
             let stored = &facts.layout.restorable - &facts.layout.in_other_files;
             let models = &stored | &facts.layout.in_memory;
             Ok(Loss::of_each(&models, &Amount::Uncounted))
         }
-        // The data may be in files, but no trial can run without knowing where.
+        // The data may be in files, but a trial cannot run without their location. The start is
+        // therefore refused, unless the operator has passed `--skip-rehearsal`.
         (_, Storage::Unknown | Storage::Directory) if policy.skip_rehearsal => Ok(Vec::new()),
         (_, Storage::Unknown | Storage::Directory) => {
             let why = "it needs `database.data_dir` in this host's configuration";

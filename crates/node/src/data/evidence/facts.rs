@@ -1,9 +1,13 @@
 //! The input of `decision::decide`, which chooses what happens to a node's data before a binary
 //! starts. `procedure` gathers these facts from the host. Nothing here decides or changes anything.
 //!
-//! The *target* is the binary to start. A *model* is a kind of data, such as `sql`, and a *reading*
-//! holds the record counts that one binary reported. A *trial* runs binaries on a scratch copy of
-//! the data. Data is *verified* once the checks after its last restart have passed.
+//! - The *target* is the binary to start.
+//! - A *model* is a kind of data, such as `sql`. Some models, such as the secrets, exist only in the
+//!   process's memory.
+//! - A *reading* holds the record counts that one binary reported.
+//! - A *trial* runs binaries on a scratch copy of the data. The *rehearsal* is the decision, with its
+//!   trials, that is made while the node still serves.
+//! - A binary and its data are *verified* once the checks after that binary's start have passed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +34,8 @@ pub(crate) struct Facts {
     pub live: Live,
     /// The newest reading of verified data. Clients may have changed anything since.
     pub earlier: Option<Reading>,
-    /// The host exports what the database holds only in memory, and imports it into the next
-    /// process. This is what the export leaves out, or `None` if there is no export.
+    /// The data that would be lost although the host exports the models in memory and imports them into
+    /// the next process. `None` if there is no export.
     pub left_by_export: Option<Vec<Loss>>,
     /// During the drain, a load balancer would move clients to a node that lacks their data.
     pub moves_clients: bool,
@@ -39,6 +43,7 @@ pub(crate) struct Facts {
     pub copies: Vec<CopyInfo>,
     /// What earlier trials and starts showed about the files that belong to no known model.
     pub file_history: History,
+    /// The results of the expensive operations, such as trials, that the decision has requested.
     pub answers: Answers,
 }
 
@@ -47,16 +52,20 @@ pub(crate) struct Facts {
 pub(crate) enum Stage {
     /// The node serves, so clients keep changing the files.
     Rehearsal,
-    /// The node is out of rotation. The fields are `None` unless this target was rehearsed.
+    /// The node is out of rotation. The fields hold the results of the rehearsal, and are `None` unless
+    /// this target was rehearsed.
     Drained {
-        /// The models in memory whose records the target still had after its start in a trial.
+        /// The models that normally exist only in memory, but whose records the target still had after
+        /// its start in a trial.
         survivors: Option<BTreeSet<String>>,
-        /// For a rollback, the target's reading of the models that it read in full.
+        /// For a rollback, the target's record counts for the models that it could read completely.
+        /// These models need no second trial.
         readable: Option<Box<Reading>>,
     },
 }
 
-/// What the process that wrote the files holds now. A failed count is never an empty reading.
+/// The record counts of the running database. A failed count is `Uncounted` and never an empty reading,
+/// which would suggest that there is nothing to lose.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Live {
     Counted(Reading),
@@ -66,20 +75,25 @@ pub(crate) enum Live {
         /// The models in memory that may hold records.
         in_use: BTreeSet<String>,
     },
-    /// No process runs, or the facts describe a copy.
+    /// No process runs, or the decision is about a copy instead of the live files (see `Facts::files`).
     Stopped,
 }
 
-/// The expensive facts that the decision has asked for so far. Each field answers one kind of
-/// `Question`.
+/// The facts that are too expensive to gather in advance. If the decision needs one, it returns a
+/// `Question`. `procedure` then stores the result here, and runs the decision again.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Answers {
+    /// The outcome of each trial.
     pub trials: BTreeMap<Trial, Result<TrialOutcome, DataError>>,
+    /// For each copy, the models whose live files differ from those in the copy.
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
+    /// Listings of the files that belong to no known model, in the live directory or in a copy.
     pub other_files: BTreeMap<Files, OtherFiles>,
+    /// For each model, the result of exporting it in a format that every version reads.
     pub conversions: BTreeMap<String, Result<Converted, DataError>>,
+    /// A second count of the running database, which shows what clients are changing.
     pub recount: Option<Result<Reading, DataError>>,
-    /// One reading for each save that was awaited.
+    /// Further counts of the running database, each taken after another of its periodic saves.
     pub after_save: Vec<Result<Reading, DataError>>,
 }
 
@@ -95,8 +109,8 @@ impl Live {
 
 impl Facts {
     /// Returns the files that the decision is about. These are the live files, unless an unverified
-    /// binary has run on them without clients. The copy from before its start then holds every
-    /// acknowledged write, and cannot be damaged.
+    /// binary has run on them while clients were shut out. That binary may have damaged them, so the
+    /// decision then uses the copy from before its start, which holds every acknowledged write.
     pub(crate) fn files(&self) -> Files {
         match &self.situation {
             Situation::Fenced { copy, .. } => Files::Copy(copy.clone()),
@@ -104,8 +118,8 @@ impl Facts {
         }
     }
 
-    /// Whether `--accept-loss` covers this model. It may name the model, or `other-files`, which
-    /// includes `Layout::in_other_files`. `DataPolicy::accepts` tests only the model's name.
+    /// Whether `--accept-loss` covers this model. The option may name the model itself, or name
+    /// `other-files`, which covers the models in `Layout::in_other_files`.
     pub(crate) fn consent_covers(&self, model: &str) -> bool {
         let accepted = self.task.policy.accepted(&self.layout.in_other_files);
         accepted.contains(model)
@@ -136,7 +150,7 @@ impl Facts {
         }
     }
 
-    /// Returns the newest copy of this kind that the target wrote.
+    /// Returns the newest copy of this kind whose files the target wrote.
     pub(crate) fn targets_copy(&self, kind: CopyKind) -> Option<&CopyId> {
         newest(&self.copies, kind, self.task.target)
     }

@@ -13,13 +13,14 @@
 //! | The copy | The data directory as it was saved before the update |
 //! | Entry | A file or directory at the top of the data directory. A binary that opens `wal/1` uses the whole entry `wal` |
 //! | Log | A write-ahead log, whose records a start applies to the models |
+//! | Suspect | A file that differs between the copy and the current files, so a rollback must judge it |
 //!
-//! Three tests for a log are distinct:
+//! The code has three different tests for a log:
 //!
 //! | Test | The file |
 //! |---|---|
-//! | `has_wal_name` | Is named like a log, such as `wal/1` or `data.aof` |
-//! | `Comparison::is_log` | Is treated as a log: a restart empties it, or it `has_wal_name` and may be the database's |
+//! | `has_wal_name` | Is named like a write-ahead log, such as `wal/1` or `data.aof` |
+//! | `Comparison::is_log` | Is treated as a write-ahead log: a restart empties it, or it `has_wal_name` and one of the binaries may use it |
 //! | `is_text_log` | Is named like diagnostic output, such as `server.log`. It never counts as `collapsed` |
 //!
 //! `is_log` wins over `is_text_log`: a `server.log` that a restart empties is treated as a write-ahead
@@ -40,19 +41,21 @@ use aegis_updates_model::data::{
 /// | Is running | Equals `after_writer`: the writer's stop in a trial stands in for the real one | The target runs after the writer |
 /// | Is stopped | The files that the target will start on | Each binary runs alone on `now` |
 ///
-/// While it runs, a log is therefore known only by its name, and `target_reads_less` is false.
-/// Once the database has stopped, `Step::check_after_stop` judges the files again in the second mode.
+/// While the database runs, `now` shows the files after a stop has already emptied the logs. A log can
+/// then be recognized only by its name, and `target_reads_less` is always false. After the real stop,
+/// `Step::check_after_stop` therefore judges the files again in the second mode.
 pub(crate) struct Rollback<'a> {
     /// The files after the writer has exited.
     pub now: &'a OtherFiles,
-    /// The files in the target's own copy, or in the one that is restored.
+    /// The files in the copy: the one that was saved when the target last ran, or the one that the
+    /// operator restores.
     pub copy: &'a OtherFiles,
     /// Listings of what the new release wrote before any client reached it, in its trial or at its
     /// real start. Content that is in none of them counts as written by clients.
     pub baselines: Vec<&'a OtherFiles>,
-    /// What a start and a clean stop of the writer leave of `now`, if that is known.
+    /// The files after the writer's trial. `None` if there was no such trial.
     pub after_writer: Option<&'a OtherFiles>,
-    /// The same for the target.
+    /// The files after the target's trial. `None` if there was no such trial.
     pub after_target: Option<&'a OtherFiles>,
     /// The target is another binary than the writer.
     pub changes_binary: bool,
@@ -62,36 +65,43 @@ pub(crate) struct Rollback<'a> {
     pub target_reads_less: bool,
 }
 
-/// Why a file needs consent. A restore replaces a whole entry, so it also reverts the `Hidden` and
-/// safe files in the entry of a restored one. The replaced files are saved first.
+/// Why a file needs consent. An `Unreadable` or `Mismatched` file is restored from the copy. A restore
+/// replaces a whole entry, so it also reverts every other file in that entry. The host saves the
+/// replaced files first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Risk {
-    /// The target ignores the file. It stays in place for the next update.
+    /// The target ignores the file, so its data is unavailable after the rollback. The file stays in
+    /// place, and a later update can read it again.
     Hidden,
-    /// The target cannot use the file as it is, and it returns to the state of the copy. A log that
-    /// stayed would be replayed over newer data after the next update.
+    /// The target cannot use the file as it is, so it is restored from the copy. An ignored log is
+    /// restored too, because a later update would replay it over newer data.
     Unreadable,
-    /// The file is a log that does not belong to the restored models. It is restored with them.
+    /// The file is a log, and the models are restored from the copy. The current log does not match
+    /// those older models, so it is restored with them.
     Mismatched,
 }
 
-/// What a rollback does to a file that has changed since the copy. The first case that applies counts.
+/// What a rollback does to a suspect file. The first case that applies is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Case {
     /// The new release has renamed a file of the copy, and the target ignores the new name. This case
     /// is first, because only it also restores the old name. It does not apply to a log.
     Renamed,
-    /// It has client writes, the target ignores it, and the writer's trial shows that it is no log.
+    /// Clients have written to the file and the target ignores it. The writer's trial shows that it is
+    /// not a log, so it holds a model that the target does not know.
     IgnoredModel,
-    /// It has client writes, the target ignores it, and it is a log or no trial rules that out.
+    /// Clients have written to the file and the target ignores it. It is a log, or no trial rules that
+    /// out.
     IgnoredPossibleLog,
-    /// It is a log with client writes, and the target reads fewer records.
+    /// The file is a log with client writes. The target counts fewer records than the writer, so it has
+    /// presumably not applied the log.
     UnappliedLog,
-    /// It has `collapsed` in the target's trial.
+    /// The file has `collapsed` in the target's trial.
     Destroyed,
-    /// It is a log with content, now or in the copy, and models are restored.
+    /// The file is a log with content, now or in the copy, and models are restored.
     LogOfRestoredModels,
-    /// No trial shows that the target loses it, and it has no write to replay over a restored model.
+    /// No trial shows that the target loses the file, and it has no write to replay over a restored
+    /// model.
     Safe,
 }
 
@@ -117,7 +127,8 @@ impl Usage {
 /// Returns the files that have content in `before`, and that are gone or have lost nearly all of it in
 /// `after`. A file is exempt if it `has_wal_name` or `is_text_log`.
 pub(crate) fn collapsed(before: &OtherFiles, after: &OtherFiles) -> Vec<String> {
-    // A release may apply a log and then empty it. The models' counts show whether it did.
+    // A release may apply a log to the models and then empty it. That is no loss, and the record counts
+    // would show if the release had dropped the log instead.
     let mut paths = emptied(before, after);
     paths.retain(|path| !has_wal_name(path) && !is_text_log(path));
     paths.into_iter().map(str::to_owned).collect()
@@ -138,18 +149,21 @@ impl Rollback<'_> {
     /// bytes. Digits in paths are ignored. These changes therefore go unseen:
     ///
     /// - In JSON: renamed keys, swapped values, and new values of floats or of the outermost object's scalars.
-    /// - In other files: one that keeps the length, the first byte and the sum of the bytes. In a file
-    ///   as small as a header, one that keeps the length.
-    /// - In a file too large to read: one that keeps the length, the first byte and the modification time.
+    /// - In other files: a change that keeps the length, the first byte and the sum of the bytes. In a
+    ///   file as small as a header, any change that keeps the length.
+    /// - In a file too large to read: a change that keeps the length, the first byte and the
+    ///   modification time.
     ///
-    /// No later check finds such a change, unless it lowers a count after the start. It can still be
-    /// recovered from the copy of the live files that precedes every start, while that is kept.
+    /// No later check finds such a change, unless it lowers a record count after the start. The host
+    /// copies the live files before every start, so an operator can recover the change until that copy
+    /// expires.
     pub(crate) fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
-        // A common file is one that every version reads, or another user's, which none reads.
+        // A rollback does not affect a common file: either every version reads it, or it belongs to
+        // another user and no version does.
         paths.retain(|path| !self.now[*path].is_common);
         if self.restores_models {
-            // The copy's models are incomplete without its log.
+            // The models in the copy are incomplete without the log that was saved with them.
             let saved = gained(self.copy, &[self.now]);
             paths.extend(saved.into_iter().filter(|path| has_wal_name(path)));
         }
@@ -185,19 +199,22 @@ impl Rollback<'_> {
         filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
     }
 
-    /// Returns the entries that need no second pair of trials after the database's stop, because no later
-    /// write to them can be hidden from the target. The result is valid only if `risks` is empty.
+    /// Returns the entries in which no later write can be hidden from the target. The caller computes
+    /// them while the database runs, to avoid repeating both trials after its stop. The result is valid
+    /// only if `risks` is empty.
     ///
     /// New content is hidden only in an entry that the new release uses and the target does not. An
-    /// entry is therefore safe if the target uses it, or if the new release does not. That takes both
-    /// trials to show.
+    /// entry is therefore safe if the target uses it, or if the new release does not. If either
+    /// binary's trial is missing, no entry is safe.
     ///
-    /// The caller skips `risks` if every suspect is in such an entry and none `has_wal_name`. That
-    /// saves two trials while the database is down, and rests on two assumptions:
+    /// After the stop, the caller skips `risks` if every suspect is in a safe entry and none
+    /// `has_wal_name`. That shortens the downtime, and rests on two assumptions:
     ///
-    /// - No file becomes `Destroyed`: the target treats later content as it did the trial's.
-    /// - The entry has no log under another name. An entry that the writer's stop leaves empty is never
-    ///   returned, but a log that keeps a header, or shares its entry with other content, is missed.
+    /// - The target treats later content as it treated the content in its trial, so no file becomes
+    ///   `Destroyed`.
+    /// - A safe entry holds no log with an unusual name. Such a log is normally empty after the
+    ///   writer's stop, and empty entries are never returned. It is missed if it keeps a header, or
+    ///   shares its entry with other content.
     ///
     /// If either is wrong, the loss goes unseen, like the changes that `suspects` misses.
     pub(crate) fn safe_entries(&self) -> BTreeSet<String> {
@@ -217,8 +234,8 @@ impl Rollback<'_> {
 
     /// Returns the entries that the new release was seen to create or open before it served.
     ///
-    /// They are the release's even if a later trial does not open them, so this never makes an entry
-    /// safe. If opens were not observed, every entry that the copy lacks counts as created.
+    /// These entries count as used by the new release even if a later trial does not open them. If the
+    /// host could not observe which files were opened, every entry that the copy lacks is returned.
     fn introduced(&self) -> BTreeSet<&str> {
         let old: BTreeSet<&str> = self.copy.keys().map(|path| entry_of(path)).collect();
         let mut introduced = BTreeSet::new();
@@ -239,17 +256,18 @@ struct Comparison<'a> {
     written_by_clients: BTreeSet<&'a str>,
     /// The files that a start and a clean stop empty, as they do a log. `None` without a trial.
     consumed: Option<BTreeSet<&'a str>>,
-    /// The files that have `collapsed` under the target and not the writer. `None` without a trial.
+    /// The files that have `collapsed` in the target's trial, but not in the writer's. `None` without a
+    /// trial of the target.
     destroyed: Option<BTreeSet<String>>,
     /// The files of the copy that no longer exist, by `family`: their path without digits and extension.
     vanished: BTreeMap<String, Vec<String>>,
     /// The entries that the writer used in its trial. `None` if unknown.
     used_by_writer: Option<BTreeSet<&'a str>>,
-    /// The same for the target.
+    /// The entries that the target used in its trial. `None` if unknown.
     used_by_target: Option<BTreeSet<&'a str>>,
     /// The entries that have content in the copy.
     copy_entries: BTreeSet<String>,
-    /// See `Rollback::introduced`.
+    /// The entries that the new release created or opened before it served clients.
     introduced_entries: BTreeSet<&'a str>,
 }
 
@@ -306,7 +324,7 @@ impl<'a> Comparison<'a> {
     /// Whether a restart empties the file, or it is named like a log and may be the database's.
     fn is_log(&self, path: &str) -> bool {
         let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
-        // Neither binary touches the entry, so it is an operator's, whatever its name.
+        // If neither binary uses the entry, the file is an operator's and not a log, whatever its name.
         let is_foreign = !self.introduced_entries.contains(entry_of(path))
             && Usage::of(path, self.used_by_writer.as_ref()) == Usage::Unused
             && Usage::of(path, self.used_by_target.as_ref()) == Usage::Unused;
@@ -316,17 +334,19 @@ impl<'a> Comparison<'a> {
     /// Whether the writer needs the file, and the target is another binary that does not use it.
     fn is_ignored(&self, path: &str) -> bool {
         let writer_needs = match Usage::of(path, self.used_by_writer.as_ref()) {
-            // It was seen to use the entry before it served, which a later trial cannot refute.
+            // The writer used the entry before it served clients, which a later trial cannot refute.
             _ if self.introduced_entries.contains(entry_of(path)) => true,
             Usage::Used => true,
             Usage::Unused => false,
-            // It is assumed to need every log, and all that has appeared since the update.
+            // Without a trial, assume that the writer needs every log, and every entry that has
+            // appeared since the update.
             Usage::Untried => self.is_log(path) || !self.copy_has_entry_of(path),
         };
         let target_uses = match Usage::of(path, self.used_by_target.as_ref()) {
             Usage::Used => true,
             Usage::Unused => false,
-            // The copy holds the files as the target left them, so it is assumed to know only those.
+            // Without a trial, assume that the target knows only the entries in the copy, which holds
+            // the files as the target left them.
             Usage::Untried => self.copy_has_entry_of(path),
         };
         self.rollback.changes_binary && writer_needs && !target_uses

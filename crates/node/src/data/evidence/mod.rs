@@ -10,15 +10,16 @@
 //! | Model | A kind of data, such as `sql` or `documents`. Its *items* are its tables or collections |
 //! | Trial | A run of one or more binaries, in turn, on a scratch copy of the files |
 //! | Reading | The record counts that one binary reported, in a trial or on the live node |
-//! | Rehearsal | The check while the node still serves. It is repeated after the drain |
-//! | Torn | A model's files changed while they were copied, so the trial proves nothing about it |
+//! | Rehearsal | The first check, made while the node still serves. The check is repeated after the drain |
+//! | Torn | A model is torn if its files changed while they were copied, so the trial proves nothing about it |
+//! | Finding | A note for the operator, which needs no consent |
 //!
 //! `gather` is the entry point:
 //!
 //! | The target in its trial | Result |
 //! |---|---|
 //! | Reports the wrong version | A refusal |
-//! | Fails to start | Its error, or a refusal if the copy was torn |
+//! | Fails to start | `Evidence` that holds the error, or a refusal if the copy was torn |
 //! | Starts on an intact copy | The losses that `unreadable` finds |
 //! | Starts on a torn copy, in the rollback of a drained node | A refusal |
 //! | Starts on a torn copy otherwise | The losses in the intact models, and a finding for each torn one |
@@ -69,8 +70,9 @@ pub(super) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// Returns the target's reading of the models that it read in full, so that they need no second
-    /// trial after the drain. Returns `None` if the trials proved that of no model.
+    /// Returns the target's record counts for the models that it could read completely. These models
+    /// need no second trial after the drain. Returns `None` if the target did not start, or if the
+    /// trials were inconclusive.
     pub(crate) fn proven_readable(&self) -> Option<Reading> {
         if self.shortfall.is_inconclusive {
             return None;
@@ -80,7 +82,8 @@ impl Evidence<'_> {
     }
 }
 
-/// Asks for the target's trial, and returns what it shows.
+/// Asks for the target's trial, and returns what it shows. The findings also report the target's
+/// version, what a later rollback would do, and which values could not be compared.
 pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     let trial = ask_for_target_trial(facts)?;
     let target = match (trial.target, trial.torn.first()) {
@@ -97,10 +100,13 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     };
     let mut findings = Vec::from_iter(check_version(facts.task.version.as_deref(), target)?);
     let mut shortfall = unreadable::find(facts, target, trial.torn)?;
+    // Equal counts can hide changed values. The *pair trial* runs the writer and then the target, and
+    // compares hashes of their records.
     let pair = match compares_values(facts) {
         true => Some(ask_for_pair_trial(facts)?),
         false => None,
     };
+    // The rehearsal of an update also predicts its rollback, by running the writer after the target.
     if forecasts_rollback(facts) {
         let writer = pair.as_ref().and_then(|pair| pair.writer);
         let before_update = facts.counted().or(writer);
@@ -111,8 +117,9 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         }
     }
     findings.extend(pair.iter().flat_map(uncompared_values));
-    // A torn file proves nothing. An update is checked again after its restart, when it can still be
-    // undone, but a rollback would replace a healthy process.
+    // A trial proves nothing about a torn model. An update may proceed anyway, because it is checked
+    // again after its restart and can still be rolled back. For a rollback, the check after the drain
+    // is the last one before the running process is replaced, so a torn model refuses it.
     let is_last_check = facts.task.is_rollback && !facts.is_rehearsal();
     if is_last_check && let Some(model) = shortfall.torn.first() {
         return Err(refuse_torn(model));
@@ -133,13 +140,15 @@ fn refuse_torn(model: &str) -> Stop {
     Objection::NotRehearsed(DataError::Torn { model }).into()
 }
 
-/// Returns the records that the live process holds and does not save.
+/// Returns the records that the running database holds but never saves to its files.
 ///
-/// This is for a rollback whose target is known to read the files. That rollback still loses the
-/// records that are in no file. It proceeds if the trial cannot run.
+/// The caller uses this instead of `gather` for a rollback whose target is known to read the files.
+/// Such a rollback still loses the unsaved records. If the trial cannot run, no loss is returned, so
+/// the rollback proceeds.
 pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
-    // Only a regular save distinguishes a record that is never saved from one that is not saved yet.
-    // Waiting for that save is left to the rehearsal, while the node still serves.
+    // A record is known to be unsaved only if a periodic save has omitted it, so the database must save
+    // regularly. Waiting for that save takes time, so only the rehearsal does it, while the node still
+    // serves.
     let can_check = facts.layout.saves_regularly && facts.counted().is_some();
     if !can_check || !facts.is_rehearsal() || facts.task.policy.skip_rehearsal {
         return Ok(Vec::new());
@@ -151,8 +160,8 @@ pub(super) fn only_unsaved(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     }
 }
 
-/// Refuses a target that reported another version than the plan expects. If either version is
-/// unknown, the check after the restart decides.
+/// Refuses a target whose trial reported another version than the plan expects. If the versions match,
+/// it returns a finding that says so. If either is unknown, the check after the restart decides.
 fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Finding>, Stop> {
     let reported = target.run.as_ref().and_then(|run| run.version.clone());
     let Some((reported, expected)) = reported.zip(expected) else {
@@ -165,7 +174,8 @@ fn check_version(expected: Option<&str>, target: &Reading) -> Result<Option<Find
     Err(Objection::WrongVersion { reported, expected }.into())
 }
 
-/// Reports the data of which the trial of both binaries compared only counts, and no values.
+/// Returns findings for the values that the pair trial could not compare: all values if a binary did
+/// not start, and otherwise those of the items whose records the writer refused to list.
 fn uncompared_values(pair: &TargetTrial<'_>) -> Vec<Finding> {
     let (Some(writer), Ok(_)) = (pair.writer, pair.target) else {
         return vec![Finding::ValuesNotCompared];

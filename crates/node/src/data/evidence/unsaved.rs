@@ -1,12 +1,13 @@
 //! Finds the records that the running database holds, but that no binary reads from its files. Any
 //! restart loses them, whichever binary follows.
 //!
-//! The live count is compared with two *trials*, which are runs on a scratch copy of the files. One
-//! is of the *target*, the binary to start, and one of the *writer*, which wrote the files. Counts are
-//! grouped by *model* (a kind of data), and by *item* (a table or collection).
+//! The running database's record counts are compared with those of two *trials*, which run a binary on
+//! a scratch copy of the files. One trial runs the *target*, the binary to start. The other runs the
+//! *writer*, which wrote the files. A `Reading` holds such counts by *model* (a kind of data) and by
+//! *item* (a table or collection).
 //!
-//! A live count above both trials is only a suspicion, because clients keep writing. It becomes a loss
-//! if the files still lack the records after the database has saved again.
+//! An item with more live records than in both trials is only a *suspect*, because clients keep
+//! writing. It becomes a loss if the files still lack the records after the database has saved again.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -20,8 +21,9 @@ use super::questions::{Question, Stop};
 use super::renamed_tables;
 use super::situation::Situation;
 
-/// How many saves a rehearsal awaits while clients could explain the shortfall. A record that replaces
-/// a deleted one right after a save leaves the same counts as one that is never saved.
+/// How many saves to wait for if clients' activity could explain a suspect. If a client deletes a
+/// record before a save and adds one after it, the counts look as if a record was never saved. That is
+/// unlikely to happen at several saves in a row.
 const SAVES_MAX: usize = 3;
 
 /// Returns the live records that neither the target nor the writer has found in the files.
@@ -36,11 +38,15 @@ pub(super) fn find(
         return Ok(Vec::new());
     };
     let checked = live.only(|model| {
+        // An approximate count, or a model that Aegis saves late, may differ from the files without a
+        // loss.
         let files_may_lag = live.is_approximate(model) || live.awaits_save(model, writer);
         // `decision` reports the models whose save has failed, and those that are only in memory.
         let is_reported = live.unsaved.contains(model) || !facts.is_stored(model);
         !(torn.contains(model) || files_may_lag || is_reported || facts.consent_covers(model))
     });
+    // Aegis saves a renamed table under its old name, which a restart brings back. Counts can miss
+    // that, so also find the tables that both trials have under another name.
     let mut renamed = renamed_tables::suspects(&checked, target);
     let renamed_for_writer = renamed_tables::suspects(&checked, writer);
     renamed.retain(|table| renamed_for_writer.contains(table));
@@ -51,12 +57,13 @@ pub(super) fn find(
     suspects.retain(|model, item, count| count > writer.count(model, item).unwrap_or(0));
 
     let is_saved = suspects.models.is_empty() && renamed.is_empty();
-    // An unverified node is out of rotation, and its recovery does not wait for saves.
+    // If an earlier restart has not passed its checks, the node is out of rotation. Waiting for saves
+    // would prolong that outage, so the suspects are dropped.
     if is_saved || facts.situation != Situation::Verified {
         return Ok(Vec::new());
     }
     match confirm(facts, live, suspects, renamed, target) {
-        // An inconclusive check never blocks an automatic rollback.
+        // If the suspects could not be checked, an automatic rollback (`recovery`) proceeds anyway.
         Err(Stop::Objection(_)) if facts.task.policy.recovery => Ok(Vec::new()),
         result => result,
     }
@@ -70,7 +77,8 @@ fn confirm(
     renamed: Vec<String>,
     target: &Reading,
 ) -> Result<Vec<Loss>, Stop> {
-    // Such a database may save only when it stops, so files that lack records are no loss.
+    // A database without periodic saves may save only when it stops, so records that its files lack are
+    // no loss.
     if !facts.layout.saves_regularly {
         refuse_blind_trial(facts, &suspects, target)?;
         return Ok(Vec::new());
@@ -82,6 +90,9 @@ fn confirm(
 }
 
 /// Returns the suspect records that the files still lack after the database has saved again.
+///
+/// Each `Question::AfterSave` waits for one save, adds a live count to `answers.after_save`, and
+/// repeats the trials on the new files.
 fn outlasting_saves(
     facts: &Facts,
     live: &Reading,
@@ -99,7 +110,8 @@ fn outlasting_saves(
     if suspects.models.is_empty() {
         return Ok(Vec::new());
     }
-    // Clients can fake a shortfall only while the node serves, and only in an item that the files have.
+    // Clients' activity can explain a suspect only while the node serves (in the rehearsal), and only
+    // if the files have the item. Otherwise one save settles the question.
     let is_in_files =
         |loss: &Loss| loss.all_items(|model, item| target.count(model, item).is_some());
     let is_doubtful = facts.is_rehearsal() && suspects.losses(target).iter().all(is_in_files);
@@ -107,7 +119,8 @@ fn outlasting_saves(
     if facts.answers.after_save.len() < saves {
         return Err(Stop::Ask(Question::AfterSave));
     }
-    // The target may have followed the writer in its trial, and the writer's start may drop records.
+    // In a trial of both binaries, the writer starts first and may drop records before the target sees
+    // them. The size of the loss therefore comes from a trial of the target alone.
     let target_alone = facts.ask_what_target_reads(&facts.files())?;
     let mut losses = suspects.losses(target_alone.unwrap_or(target));
     for loss in &mut losses {
@@ -123,8 +136,8 @@ fn outlasting_saves(
     Ok(losses)
 }
 
-/// Removes the items that clients are changing, according to a `later` count of the live database.
-/// An item that the target did not find at all stays suspect as long as it has records.
+/// Removes the suspects whose live count has changed in the `later` count, because clients are writing
+/// to them. An item that the target did not find at all stays a suspect as long as it has records.
 fn drop_explained_by_clients(suspects: &mut Reading, later: &Reading, target: &Reading) {
     suspects.retain(|model, item, count| match target.count(model, item) {
         Some(_) => later.count(model, item) == Some(count) && !later.is_changing(model, item),
@@ -132,8 +145,9 @@ fn drop_explained_by_clients(suspects: &mut Reading, later: &Reading, target: &R
     });
 }
 
-/// Refuses the start if the trial found no trace of a model, or nothing in one of its files, although
-/// the live database has records of it. Such a trial says nothing about the real data.
+/// Refuses the start if the target's trial found no record of a model, or none in one of its files,
+/// although a second count confirms that the live database has some. Such a trial has probably not seen
+/// the real data, so it proves nothing.
 fn refuse_blind_trial(facts: &Facts, suspects: &Reading, target: &Reading) -> Result<(), Stop> {
     for Loss { model, .. } in suspects.damaged_by(target) {
         if suspects.has_records(&model) && facts.ask_for_recount()?.has_records(&model) {

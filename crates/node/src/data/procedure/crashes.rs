@@ -1,8 +1,22 @@
-//! Follows the database's run, and checks the data when it exits outside a planned restart (R24, R31).
+//! Checks the database's data after its process exits outside a planned restart, as in a crash.
 //!
-//! The host looks for torn files as soon as it notices the exit, because the next process overwrites
-//! them. It then counts that process, whether the process manager or a rollback has started it. Nothing
-//! here restores a file, because clients may have written since the copy.
+//! Aegis rewrites its files in place, and starts healthy on a file that a crash has emptied. To detect
+//! such a loss, the host *follows* each run:
+//!
+//! 1. While the run lives, the host stores its latest reading in a `CrashWatch`.
+//! 2. When the run exits, the host looks for torn files at once, because the next run overwrites them.
+//! 3. The host counts the next run, compares the two readings, and follows that run from then on.
+//!
+//! Nothing here restores a file, because clients may have written since the last copy was made.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Run | One lifetime of the database's process |
+//! | Model | A kind of data, such as `sql` |
+//! | Reading | The record counts of a run, by model |
+//! | Torn file | A file that an interrupted save has left incomplete |
+//! | The watch's copy | The copy of the data directory from the last planned restart. An operator can restore lost records from it |
+//! | Finding | A note or a loss that the host reports to the operator |
 
 use std::collections::BTreeSet;
 
@@ -15,9 +29,10 @@ use super::step::Step;
 use crate::data::decision::after_crash::{self, Exit};
 use crate::data::records::{CrashWatch, Restart, RunReading};
 
-/// The steps between planned restarts.
+/// The steps that run between planned restarts.
 impl<H: DataHost> Step<'_, H> {
-    /// Follows the running process without counting it, which is enough to find torn files.
+    /// Starts to follow the running process, unless the host already has a watch or knows no data
+    /// directory. The first reading is empty, because finding torn files needs no count.
     pub(super) async fn begin_following(&mut self) -> Result<(), DataError> {
         let unix_ms = self.host.unix_ms();
         let running = self.observe_run().await?;
@@ -33,12 +48,13 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// Replaces the last reading of a run that is still alive.
+    /// Counts the followed run again, so that a later exit is judged by a recent reading.
     pub(super) async fn refresh_reading(&mut self) -> Result<(), DataError> {
         let unix_ms = self.host.unix_ms();
         self.host.observe_process().await?;
         let counted = self.host.count(Sampling::Once).await?;
-        // Checked afterwards, because a count of the next run would hide what a crash has lost.
+        // Check the run after the count. If it has crashed meanwhile, the count may be of the next run,
+        // and storing that would hide what the crash has lost.
         if let Some((run, binary)) = self.observe_run().await?
             && self.is_following(run)
         {
@@ -57,7 +73,10 @@ impl<H: DataHost> Step<'_, H> {
         Ok(successor)
     }
 
-    /// Compares the next run with the last reading, and follows it from then on.
+    /// Counts the run that has replaced the followed one, compares the two readings, and follows the
+    /// new run. `is_plan_open` is true while a plan is still active on this node.
+    ///
+    /// If the comparison is not possible yet, it stays due, and the caller tries again later.
     pub(super) async fn compare_run(&mut self, is_plan_open: bool) -> Result<(), DataError> {
         let unix_ms = self.host.unix_ms();
         let successor = self.inspect_exit().await?;
@@ -67,14 +86,18 @@ impl<H: DataHost> Step<'_, H> {
         let Some((run, binary)) = successor.filter(|_| is_due) else {
             return Ok(());
         };
+        // Outside a plan, the comparison depends on whether the exit was a crash, so wait until the
+        // host knows.
         if has_plan_ended && self.host.has_crashed().is_none() {
             return Ok(());
         }
         let counted = match self.host.count(Sampling::Once).await {
             Ok(counted) => counted,
+            // During a plan, retry after any error. After the plan, retry only a temporary error.
             Err(_) if is_plan_open => return Ok(()),
             Err(why) if has_plan_ended && why.is_interruption() => return Ok(()),
-            // The run is followed without a reading.
+            // Otherwise give up: report that nothing was compared, and follow the run with an empty
+            // reading.
             Err(why) => {
                 let findings = vec![Finding::NotCompared(why)];
                 self.records.record_crash_findings(findings);
@@ -87,7 +110,12 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// Deletes the copy that stayed only for a crash during the plan.
+    /// Records that the plan that restarted the node has ended, and deletes the watch's copy if it was
+    /// kept only in case of a crash during that plan. Without `keeps_following`, it also ends the
+    /// watch.
+    ///
+    /// Does nothing while a comparison is due, because that comparison may find a loss that needs the
+    /// copy.
     pub(super) async fn end_plan(&mut self, keeps_following: bool) -> Result<(), DataError> {
         let watch = self.records.crash_watch();
         if watch.is_none_or(CrashWatch::is_comparison_due) {
@@ -103,6 +131,7 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
+    /// Returns the current run and its binary, or `None` if the database is stopped.
     pub(super) async fn observe_run(&mut self) -> Result<Option<(Run, Digest)>, DataError> {
         Ok(match self.host.observe_process().await? {
             Process::Running(binary) => self.host.run().map(|run| (run, binary)),
@@ -115,7 +144,8 @@ impl<H: DataHost> Step<'_, H> {
         followed.is_some_and(|it| it.is_same_as(run))
     }
 
-    /// Omits the models in memory, whose loss the carry reports.
+    /// Builds the reading to store for `run`. It omits the models that exist only in memory, because
+    /// the export of the secrets tracks their loss separately.
     fn run_reading(&self, run: Run, binary: Digest, counted: &Reading, unix_ms: u64) -> RunReading {
         let in_memory = self.host.layout().in_memory;
         RunReading {
@@ -127,16 +157,18 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// What a planned restart shares with those steps.
+/// The checks that a planned restart also uses.
 impl<H: DataHost> Step<'_, H> {
-    /// Notices that the followed run has exited. The caller has called `observe_process` after `unix_ms`.
+    /// If the followed run has exited unexpectedly, records that exit and looks for torn files. The
+    /// caller must read the clock into `unix_ms`, and then call `observe_process`.
     pub(super) async fn notice_crash(&mut self, unix_ms: u64) {
         let Some(watch) = self.records.crash_watch() else {
             return;
         };
         let running = self.host.run();
         let is_alive = running.is_some_and(|run| self.is_following(run));
-        // A planned stop is judged by its save, and a planned start by its verification.
+        // A planned restart has its own checks: `check_save` for its stop, and the comparison of the
+        // record counts for its start.
         let is_planned_stop = running.is_none() && self.records.restart().is_some();
         if is_alive || is_planned_stop || self.records.has_started() {
             return;
@@ -144,25 +176,30 @@ impl<H: DataHost> Step<'_, H> {
         if !watch.is_comparison_due() {
             self.records.record_unsaved_exit(unix_ms);
         } else if running.is_none() && self.host.has_crashed() == Some(false) {
-            // An operator who has stopped the database may be writing its files, as in a restore.
+            // The exit is already recorded, and was an operator's stop. The operator may now be
+            // changing the files, as in a restore, so they could be mistaken for torn ones.
             return;
         }
         let until_ms = running.map_or(unix_ms, |next| next.started_unix_ms);
         self.inspect_files(until_ms).await;
     }
 
-    /// Records what the stop that follows must show. `process` was seen after `unix_ms`.
+    /// Prepares `check_save` before a planned stop. If the database runs, its stop must save the files
+    /// after `unix_ms`, the time just before `process` was observed.
     pub(super) fn await_save(&mut self, process: Process, unix_ms: u64) -> Result<(), DataError> {
         match process {
             Process::Running(_) => self.records.expect_save(unix_ms)?,
-            // An earlier attempt has stopped it.
+            // An earlier attempt at this restart has stopped the database, and its expected save still
+            // applies.
             Process::Stopped { .. } if self.records.expects_save() => {}
+            // The database has exited before the plan could stop it, so no save can be assumed.
             Process::Stopped { .. } => self.records.record_unsaved_exit(unix_ms),
         }
         Ok(())
     }
 
-    /// Finds out whether the stop has ended with its save. It must precede any restore.
+    /// Checks that the planned stop has saved the files. If not, it treats the stop like a crash. This
+    /// must run before any restore, which would change the files' modification times.
     pub(super) async fn check_save(&mut self) {
         let Some(since_ms) = self.records.take_expected_save() else {
             return;
@@ -170,14 +207,17 @@ impl<H: DataHost> Step<'_, H> {
         if !self.host.has_saved_since(since_ms).await {
             let now_ms = self.host.unix_ms();
             self.records.record_unsaved_exit(now_ms);
+            // If this restart has already started a binary, the files are no longer those of the
+            // followed run.
             if !self.records.has_started() {
                 self.inspect_files(now_ms).await;
             }
         }
     }
 
-    /// Records what the run has left in the files by this time, and reports the torn ones. If they
-    /// cannot be read, the count of the next run remains as a check.
+    /// Inspects the files that the followed run wrote between its last reading and `until_ms`, and
+    /// reports the torn ones. A failure to read them is ignored, because the count of the next run is
+    /// still checked.
     async fn inspect_files(&mut self, until_ms: u64) {
         let Some(watch) = self.records.crash_watch() else {
             return;
@@ -185,7 +225,8 @@ impl<H: DataHost> Step<'_, H> {
         let period = watch.held_at_unix_ms()..until_ms;
         let may_lack_copy = watch.has_plan_ended() && watch.copy().is_some();
         let files = self.host.exit_files(period).await;
-        // Between plans, the copy can expire or be deleted.
+        // Once its plan has ended, the watch's copy can expire or be deleted. It must then no longer be
+        // offered for a restore.
         if may_lack_copy && let Ok(copies) = self.host.copies().await {
             self.records.forget_watched_copy_unless_in(&copies);
         }
@@ -194,8 +235,9 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Compares what `binary` now holds with the last reading, apart from the models that are `settled`
-    /// otherwise.
+    /// Compares `actual`, the reading of the new run of `binary`, with the last reading before the
+    /// exit, and records the findings. It skips the `settled` models, which the caller has already
+    /// accounted for.
     fn compare_after_crash(
         &mut self,
         binary: Digest,
@@ -217,8 +259,8 @@ impl<H: DataHost> Step<'_, H> {
         self.records.record_crash_findings(findings);
     }
 
-    /// Adds the findings of the crashes before a restart to the `findings` of its comparison, in which
-    /// `binary` held `actual`.
+    /// Adds the findings about any crash that preceded a planned restart to that restart's own
+    /// `findings`. `actual` is the reading of `binary` after the restart, if it could be counted.
     pub(super) fn add_crash_findings(
         &mut self,
         restart: &Restart,
@@ -226,6 +268,9 @@ impl<H: DataHost> Step<'_, H> {
         actual: Option<&Reading>,
         findings: &mut Vec<Finding>,
     ) {
+        // A model is settled if the restart has restored it from a copy, has already reported it as
+        // lost, or has consent to lose it. In the first two cases, an earlier copy is no longer offered
+        // for it.
         let restores = restart.restores().iter();
         let restores = restores.filter(|it| !it.copy.is_converted());
         let restored = restores.flat_map(|it| it.models.iter().flatten());
@@ -242,9 +287,12 @@ impl<H: DataHost> Step<'_, H> {
         let has_crashed = watch.is_some_and(CrashWatch::has_crashed);
         let is_comparison_due = watch.is_some_and(CrashWatch::is_comparison_due);
         if let Some(actual) = actual.filter(|_| has_crashed) {
-            // The restart's own copy was made after the crash, so it may lack what these findings name.
+            // The restart made its own copy after the crash, so that copy may lack the lost records.
+            // Record the restart's findings as crash findings, which offer the watch's older copy
+            // instead.
             self.records.record_crash_findings(std::mem::take(findings));
-            // A crash that was already judged says nothing about what clients have deleted since.
+            // Compare only if this crash has not been judged yet. Otherwise, records that clients have
+            // deleted since then would look like a loss.
             if is_comparison_due {
                 self.compare_after_crash(binary, actual, &settled);
             }
@@ -252,7 +300,8 @@ impl<H: DataHost> Step<'_, H> {
         findings.extend(self.records.take_crash_findings());
     }
 
-    /// Follows the run of `binary`, which has just passed the restart's comparison with `counted`.
+    /// Starts to follow the run of `binary`, which has just passed a planned restart's checks with the
+    /// reading `counted`. Without a data directory or a reading, it ends the watch instead.
     pub(super) fn watch_for_crashes(
         &mut self,
         restart: &Restart,
@@ -261,6 +310,8 @@ impl<H: DataHost> Step<'_, H> {
     ) {
         let copy = restart.origin().copy.clone().map(|(copy, _)| copy);
         let now_ms = self.host.unix_ms();
+        // If a run exited without saving, the restart's copy may be needed to recover records, so keep
+        // it longer.
         if let Some(copy) = copy.as_ref().filter(|_| restart.has_unsaved_exit()) {
             self.records.keep_for_crash(copy, now_ms);
         }

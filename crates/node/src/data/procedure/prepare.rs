@@ -10,9 +10,12 @@
 //!
 //! | Term | Meaning |
 //! |---|---|
-//! | Target, writer | The binary to start, and the one that wrote the current files |
+//! | Target | The binary to start |
+//! | Writer | The binary that wrote the current files |
+//! | `self.records` | The state of the data checks, which the host stores on disk |
+//! | Consent | An operator's acceptance of a loss, given with `--accept-loss` |
 //! | Trial | A run of binaries on a scratch copy of the data |
-//! | Fence | An unbroken period in which clients are shut out. It proves that none has written |
+//! | Fence | An unbroken period in which clients are shut out. It proves that no client has written |
 //! | Write store | Where the host keeps the writes that peers replicate while the database is down |
 //! | Uncountable | The database has no API that counts its records. See `uncountable` |
 
@@ -34,7 +37,8 @@ use crate::data::records::{Origin, Pending, Records, Restart};
 /// The result of a step that allows the restart.
 #[derive(Debug, Default)]
 pub struct Prepared {
-    /// The `verify` step must follow the restart.
+    /// Whether the data checks cover this restart, so that the `verify` step must compare the data
+    /// afterwards.
     pub is_checked: bool,
     /// Notes for the operator.
     pub findings: Vec<Finding>,
@@ -67,18 +71,23 @@ impl<H: DataHost> Step<'_, H> {
         let mut facts = self.observe(task, process, Sampling::Once).await?;
         facts.stage = Stage::Rehearsal;
         facts.moves_clients = self.host.moves_clients().await;
-        // In a rehearsal, this only finds out what could be exported for the next process.
+        // A rehearsal writes no export. This call only finds out which data in memory, such as the
+        // secrets, the real restart could export and import again.
         let (carried, facts) = self.export_memory(facts).await?;
         let mut findings = remarks(&facts);
         findings.extend(carried);
         let responds = !matches!(facts.live.failure(), Some(DataError::NoResponse { .. }));
+        // List the data that no check covers. That queries the database, so skip it if the database
+        // hangs.
         if responds {
             findings.extend(self.host.unprotected().await);
         }
+        // A plan that only rehearses makes no copies, so it needs no disk space for them.
         if !task.policy.rehearse_only {
             self.check_room_for(&facts).await?;
         }
-        // This refusal waits for the decision, so that one message asks for all the consent.
+        // Without a write store, the restart needs consent to miss replicated writes. That refusal is
+        // held back until `decide` has run, so that one message asks for all the missing consent.
         let write_refusal = match self.host.check_write_store().await {
             Ok(()) => None,
             Err(why) => self.without_write_store(&facts, why).err(),
@@ -86,7 +95,10 @@ impl<H: DataHost> Step<'_, H> {
         let may_go_unchecked = self.records.may_go_unchecked();
         let verified_binary = self.records.writer().unwrap_or(facts.writer);
         let verified_alone = Trial::new(&facts.files(), &[verified_binary]);
+        // `answer` runs `decide` repeatedly, and gathers each fact that it asks for, such as a trial.
         let (mut start, facts) = match (answer(self.host, facts, decide).await, write_refusal) {
+            // A trial could not count its records, and this database has never been counted. If its
+            // last verified binary cannot count alone either, treat the database as uncountable.
             (Err(Objection::NotRehearsed(DataError::NotCountable)), _) if may_go_unchecked => {
                 self.confirm_uncountable(task, &verified_alone).await?;
                 return self.rehearse_uncountable(task).await;
@@ -107,8 +119,9 @@ impl<H: DataHost> Step<'_, H> {
 
     /// Records what the trials showed, so that later steps need not repeat them.
     ///
-    /// For an update, that includes a baseline: the files that the new release writes without any client.
-    /// A rollback uses it to distinguish those from the clients' writes.
+    /// For an update, that includes a *baseline*: the listing of the files that the new release wrote
+    /// in its trial, where it had no clients. A rollback uses the baseline to distinguish the release's
+    /// own content from the clients' writes.
     fn record_trials(&mut self, facts: &Facts, start: &Start) {
         self.records
             .record_trials(facts.writer, facts.task.target, start);
@@ -116,6 +129,7 @@ impl<H: DataHost> Step<'_, H> {
         let is_update = !facts.task.is_rollback && facts.writer != facts.task.target;
         if is_update
             && let Some(trial) = finished_trial(facts, &binaries)
+            // The trial ran the writer and then the target, and `stops` lists the files after each.
             && let [_, after_target, ..] = &trial.stops[..]
         {
             self.records.record_baseline(Baseline {
@@ -135,13 +149,15 @@ impl<H: DataHost> Step<'_, H> {
         // This fails only if there is no write store, which `without_write_store` judges below.
         let shut_out = self.host.shut_out_clients().await;
         self.try_fence(task).await?;
-        // Read before the count. A fence that is raised later would not prove that the count is current.
+        // Note the fence before the count. Only a fence that was already up during the count proves
+        // that no client has changed the data since.
         let fence = self.host.fence();
         let facts = self.observe(task, process, Sampling::Settled).await?;
         let mut findings = match (shut_out, facts.files()) {
             (Err(why), Files::Live) => self.without_write_store(&facts, why)?,
-            // The decision is about a copy only if an earlier attempt's fence is still up. That attempt's
-            // write store is then still in place.
+            // The decision is about a copy only if the fence of an earlier attempt at this restart is
+            // still up. That attempt's write store is then still in place, so the error does not
+            // matter.
             (Err(_), Files::Copy(_)) | (Ok(()), _) => Vec::new(),
         };
         let (not_exported, facts) = self.export_memory(facts).await?;
@@ -150,6 +166,7 @@ impl<H: DataHost> Step<'_, H> {
         let (mut start, facts) = answer(self.host, facts, decide).await?;
         findings.append(&mut start.findings);
         self.record_decision(&facts, start, fence);
+        // Record that the coming stop must save the files, so that the host can check that afterwards.
         self.await_save(process, began_ms)?;
         Ok(Prepared {
             is_checked: true,
@@ -157,8 +174,9 @@ impl<H: DataHost> Step<'_, H> {
         })
     }
 
-    /// Fails if the daemon could not reach the database behind a fence, and so could never verify it. An
-    /// automatic rollback (`recovery`) is never refused for this, and then runs without a fence.
+    /// Fails if the fence would also lock the daemon out of the database, because the daemon could then
+    /// never verify the restart. An automatic rollback (`recovery`) is never refused for this reason,
+    /// and runs without a fence instead.
     async fn try_fence(&mut self, task: &DataTask) -> Result<(), DataError> {
         match task.policy.recovery {
             true => Ok(()),
@@ -189,9 +207,11 @@ impl<H: DataHost> Step<'_, H> {
         self.records.record_decision(task, pending);
     }
 
-    /// Runs first in both steps. Finds the process, completes an interrupted restore, and finds out whether
-    /// the database can count its data. During a restart the process is not asked that, because a broken
-    /// release could otherwise turn the checks off.
+    /// Runs first in `rehearse` and `protect`. It finds the process, records a crash, completes an
+    /// interrupted restore, and refuses the task if the files are left half restored.
+    ///
+    /// It also asks whether the database can count its records, unless a restart is in progress. The
+    /// process may then be a broken release, which must not be able to turn the checks off.
     async fn begin(&mut self, task: &DataTask) -> Result<Process, Objection> {
         let began_ms = self.host.unix_ms();
         let process = self.host.observe_process().await?;
@@ -206,8 +226,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(process)
     }
 
-    /// Runs last in both steps. Stores the records if they differ from `stored`, with the reason why a
-    /// rollback was refused, and deletes unused conversions. Passes `result` on.
+    /// Runs last in `rehearse` and `protect`, and passes their `result` on. It notes why a rollback was
+    /// refused, saves `self.records` if that differs from `stored`, and deletes converted data that is
+    /// not needed.
     async fn conclude(
         &mut self,
         stored: &Records,
@@ -225,9 +246,9 @@ impl<H: DataHost> Step<'_, H> {
             // A refusal takes precedence over the failure to store it.
             return result.and(Err(why.into()));
         }
-        // The decision may have exported data for an older binary: in a rollback, a downgrade, or a
-        // restart that repeats an earlier conversion. Such an export can be made again, so it is deleted
-        // unless the recorded restart needs it.
+        // The decision may have converted data to an older binary's format: in a rollback, a downgrade,
+        // or a restart that repeats an earlier conversion. A conversion can be repeated, so its result
+        // is deleted unless the recorded restart needs it.
         let has_converted = self.records.restart().is_some_and(Restart::has_converted);
         if (task.may_convert() || has_converted) && !self.records.is_uncountable() {
             self.delete_conversions().await;
