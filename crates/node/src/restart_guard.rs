@@ -1,8 +1,9 @@
-//! Decides whether a database that exited as its group's leader may start again.
+//! Decides whether a database that exited as the leader of its replication group may start again.
 //!
-//! In a database without elections, it would lead again with whatever it last saved, and its
-//! followers would replace their newer data with that. The built-in supervisor therefore probes the
-//! other members, its peers, and *holds* the start while one of them may have data.
+//! If the database has no elections, the former leader would lead again with whatever it last saved, and
+//! its followers would replace their newer data with that state. Before such a start, the host therefore
+//! probes the group's other members, the *peers*. It *holds* (blocks) the start while one of them may
+//! have data.
 
 /// What a probe found at another member of the group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,10 +25,10 @@ pub enum PeerData {
     },
 }
 
-/// Whether the start must wait for an operator. `is_held` means that it is already waiting.
+/// Whether the start must wait for an operator. `is_held` is true if the previous check held the start.
 ///
-/// A peer that is down does not begin a hold. It does not end one either, because it may return with
-/// its data.
+/// A peer that is down does not begin a hold, so that a group that was down as a whole can start. It does
+/// not end a hold either, because it may return with its data.
 pub fn must_hold(peers: &[PeerData], is_held: bool) -> bool {
     peers.iter().any(|peer| match peer {
         PeerData::Empty => false,
@@ -36,8 +37,9 @@ pub fn must_hold(peers: &[PeerData], is_held: bool) -> bool {
     })
 }
 
-/// Returns the index of the peer that an operator should promote: one that already leads, or else
-/// the one with the newest data. `can_lead` only breaks a tie, so that the advice loses no write.
+/// Returns the index of the peer that an operator should promote: one that already leads, or else the one
+/// with the newest data. `can_lead` only breaks a tie, because promoting an eligible peer with older data
+/// would lose writes. Returns `None` if no peer is known to have data.
 pub fn successor(peers: &[PeerData]) -> Option<usize> {
     let ranked = peers
         .iter()

@@ -1,11 +1,12 @@
-//! Tracks which load balancers poll this host, and which readiness (in rotation or drained) each
-//! has seen. A drain's wait for the balancers can end early once all have *acknowledged* the
-//! current readiness. There are three kinds of poll:
+//! Tracks which load balancers poll this host, and which readiness (in rotation or drained) each has
+//! seen. After the host drains its node, it waits for the balancers to stop sending clients. That wait
+//! can end early once every balancer has *acknowledged* the readiness, which means that it is known to
+//! act on it. There are three kinds of poll:
 //!
 //! | Poll | Acknowledges |
 //! |---|---|
-//! | An HAProxy agent check that sends the balancer's name | Yes |
-//! | An agent check without a name | No. Two balancers behind one address would look like one, and a monitoring probe like a balancer |
+//! | An HAProxy *agent check* (a TCP query for the readiness) that sends the balancer's name | Yes |
+//! | An agent check without a name | No. It may come from a monitor, or from one of two balancers at one address |
 //! | An HTTP request for `/ready` | No. Its sender may need several failed checks to react |
 //!
 //! A poll of the last two kinds is *anonymous*. While there is a recent one, some balancer's view
@@ -18,20 +19,20 @@ use aegis_updates_model::base::duration::Millis;
 use aegis_updates_node::host_machine::Acknowledgement;
 use serde::{Deserialize, Serialize};
 
-/// How long a balancer is remembered after its last poll. One that stalls or restarts is still
-/// awaited during this time.
+/// How long a poll counts as *recent*. A drain still waits for a balancer that has paused its polls for
+/// up to this long, for example to restart.
 pub(crate) const POLL_TIMEOUT: Millis = Millis::seconds(60);
-/// How long after the last poll a host still expects a balancer. This outlasts a balancer's restart
-/// and any useful check interval.
+/// How long after the last poll the host concludes that it has no balancer any more (`are_absent`). This
+/// outlasts a balancer's restart and any useful check interval.
 pub(crate) const ABSENCE_TIME: Millis = Millis::seconds(600);
 /// How long a new daemon listens before it assumes that it has seen every balancer.
 const DISCOVERY_TIME: Millis = Millis::seconds(5);
-/// Bounds the memory that clients of the port can use. The polls of further balancers count as
-/// anonymous.
+/// The most entries in each map of pollers, so that clients of the port cannot exhaust the memory. The
+/// polls of further balancers count as anonymous.
 const TRACKED_MAX: usize = 64;
 
-/// The balancers that have polled recently. They are stored for the next daemon, because a slow one
-/// may not poll within its `DISCOVERY_TIME`.
+/// The balancers that have polled recently. The list is stored across a restart of the daemon, because a
+/// slow balancer may not poll the new daemon within `DISCOVERY_TIME`, and would be overlooked.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct KnownBalancers {
     named: BTreeSet<(IpAddr, String)>,
@@ -43,7 +44,7 @@ pub(crate) struct KnownBalancers {
 #[derive(Debug)]
 pub(crate) struct Balancers {
     started_ms: u64,
-    /// The last poll of each named balancer.
+    /// The readiness and the time of each named balancer's last poll, by the balancer's address and name.
     named: BTreeMap<(IpAddr, String), Acknowledgement>,
     /// The named balancers that polled the previous daemon and have not polled this one yet.
     expected: BTreeSet<(IpAddr, String)>,
@@ -51,13 +52,14 @@ pub(crate) struct Balancers {
     anonymous_poll_ms: Option<u64>,
     /// The time of the last agent check without a name.
     nameless_check_ms: Option<u64>,
-    /// The addresses that have repeated such a check, with the time of the last one.
+    /// The addresses whose nameless check followed another recent one, each with the time of its last
+    /// check.
     nameless_checkers: BTreeMap<IpAddr, u64>,
     /// The clients of `/ready`: when each last asked, and whether that was a repetition.
     ready_clients: BTreeMap<IpAddr, (u64, bool)>,
     /// The time of the last poll of any kind.
     polled_ms: Option<u64>,
-    /// A hook tells a balancer of each drain.
+    /// The operator has configured hooks, commands that tell a balancer about each drain.
     has_hooks: bool,
 }
 
@@ -111,7 +113,7 @@ impl Balancers {
             .is_some_and(|at_ms| is_recent(at_ms, now_ms))
     }
 
-    /// Records that the balancer with this address and name has received a response.
+    /// Records which readiness the host has sent to the balancer with this address and name.
     pub(crate) fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
         self.polled_ms = self.polled_ms.max(Some(poll.since_ms));
         self.expected.remove(&balancer);
@@ -127,9 +129,10 @@ impl Balancers {
         }
     }
 
-    /// Records an agent check without a name. A single one from the address of a named balancer
-    /// does not count as anonymous, because HAProxy abandons a check before it sends its name if it
-    /// has stalled.
+    /// Records an agent check without a name, which normally counts as an anonymous poll.
+    ///
+    /// The exception is a single such check from the address of a named balancer. An HAProxy that has
+    /// stalled can abandon a check before it sends its name, and that is no sign of another balancer.
     pub(crate) fn record_nameless_check(&mut self, client: IpAddr, now_ms: u64) {
         let previous_ms = self.nameless_check_ms.replace(now_ms);
         let is_repeated = previous_ms.is_some_and(|at_ms| is_recent(at_ms, now_ms));
@@ -143,6 +146,8 @@ impl Balancers {
         }
     }
 
+    /// Records a request for `/ready` as an anonymous poll, and remembers whether `client` has asked
+    /// before.
     pub(crate) fn record_ready_request(&mut self, client: IpAddr, now_ms: u64) {
         self.ready_clients
             .retain(|_, (at_ms, _)| is_recent(*at_ms, now_ms));

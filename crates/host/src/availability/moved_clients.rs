@@ -1,9 +1,9 @@
 //! Finds out whether draining this node would separate clients from their writes, so that the
 //! operator can be warned.
 //!
-//! A load balancer that follows the node's readiness moves its clients to another node during a
-//! drain. Aegis replicates only part of its data, so what they write there can stay there: it is
-//! *stranded* once they return.
+//! A load balancer that follows the node's readiness moves the node's clients to another node during a
+//! drain. Aegis replicates only some kinds of data, so their writes may stay on that other node. When the
+//! clients return, they no longer see those writes, which are then *stranded*.
 
 use std::time::Duration;
 
@@ -12,11 +12,11 @@ use tokio::time::timeout;
 
 use crate::availability::readiness::ReadinessSwitch;
 
-/// Leaves time to respond within the 3 seconds that a preview waits for a host.
+/// A plan's preview waits 3 seconds for each host. This shorter timeout leaves the host time to respond.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a load balancer moves this node's clients during a drain, and the node has data that
-/// Aegis does not replicate.
+/// Aegis does not replicate. Returns false for any other database.
 pub(crate) async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
     match adapter.as_aegis() {
         Ok(aegis) => readiness.is_followed() && aegis.has_unreplicated_data().await,
@@ -24,8 +24,8 @@ pub(crate) async fn strands_writes(adapter: &Adapter, readiness: &ReadinessSwitc
     }
 }
 
-/// Like `strands_writes`, with a timeout for a plan's preview. A database that responds too slowly
-/// may have such data, so it gets the warning.
+/// Like `strands_writes`, with a timeout for a plan's preview. Returns true at the timeout, because a
+/// database that responds too slowly may have unreplicated data.
 pub async fn may_strand_writes(adapter: &Adapter, readiness: &ReadinessSwitch) -> bool {
     let counted = timeout(PREVIEW_TIMEOUT, strands_writes(adapter, readiness));
     counted.await.unwrap_or(true)

@@ -1,9 +1,9 @@
 //! Notices when the database exits unexpectedly, and keeps the cause for the failure reports and
 //! health samples that follow.
 //!
-//! Each health probe passes the process that it found to `CrashTracker::observe`. If that is
-//! missing or is a different one, the tracker reads the cause from the process manager and the
-//! database's log. A planned restart is excluded by `begin_restart` and `end_restart`.
+//! Each health probe passes the process that it found to `CrashTracker::observe`. If the probe found no
+//! process, or another one than before, the tracker reads the cause from the process manager and the
+//! database's log. An exit between `begin_restart` and `end_restart` is planned, and is no crash.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,8 +13,9 @@ use tokio::time::{Instant, timeout};
 
 use super::Executor;
 
-/// Reading the log delays a probe, so it is limited in time and in frequency.
+/// Reading the cause delays the probe, so one read may take at most this long.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
+/// While the database stays down, a cause that was found is reused for this long before the next read.
 const READ_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a cause is reported after the database is running again.
 const CAUSE_LIFETIME: Duration = Duration::from_secs(60);
@@ -42,8 +43,8 @@ impl CrashTracker {
         };
     }
 
-    /// Ends the planned restart, and expects `started` to keep running. It is `None` if the start
-    /// failed.
+    /// Ends the planned restart, and expects the process `started` to keep running. `started` is `None`
+    /// if the start failed.
     pub(crate) fn end_restart(&self, started: Option<ProcessIdentity>) {
         *self.0.locked() = Tracked {
             expected: started,
@@ -51,8 +52,9 @@ impl CrashTracker {
         };
     }
 
-    /// Takes the process that a probe found, and returns the cause of a recent unexpected exit.
-    /// `describe` is awaited only if that cause has to be read.
+    /// Compares `running`, the process that a probe found, with the expected process. Returns the cause
+    /// of a recent unexpected exit. `describe` reads that cause, and is awaited only if a new read is
+    /// needed.
     pub(crate) async fn observe(
         &self,
         describe: impl Future<Output = Option<String>>,
@@ -79,8 +81,9 @@ impl CrashTracker {
 }
 
 impl Executor {
-    /// Describes why the database is down, and saves its last log lines. After a rollback, the
-    /// previous binary's output would bury them before an operator asks.
+    /// Describes why the database is down, and saves an excerpt of its log with secrets redacted. The
+    /// lines are saved now because, after a rollback, the previous binary's output would bury them in the
+    /// log.
     pub(super) async fn describe_failure(&self) -> Option<String> {
         let report = self.process.describe_failure().await;
         let log = self.redact(report.log.join("\n"));

@@ -1,14 +1,16 @@
-//! Runs the commands that surround a restart at times when they can reach the database.
+//! Schedules the commands around a database restart so that the host's own firewall does not block them.
 //!
-//! During a restart, firewall rules shut clients out (the *fence*). That includes the systemd units
-//! that depend on the database, the `after_start` hook and the process manager's own commands after
-//! a start. If the restart waited for one of them, each would wait for the other. Therefore:
+//! During a restart, firewall rules (the *fence*) shut the database's clients out. They also block the
+//! systemd units that depend on the database, the operator's `after_start` hook, and the commands that
+//! the process manager runs after a start. If the restart waited for such a command while the command
+//! waited for the fence to end, neither would finish. Therefore:
 //!
 //! - Dependent units stop before the fence is raised, and start after it has ended.
-//! - The commands that follow a start run in the background, and their results are collected once
-//!   clients are let in.
+//! - The commands that follow a start run in the background, and their results are collected once clients
+//!   are let in.
 //!
-//! This file also passes the executor's other requests on to the fence.
+//! The last three methods change the fence when a restart goes wrong. The fence belongs to the
+//! `protector`, which runs the host's data checks. Without a protector, there is no fence.
 
 use aegis_updates_host_managers::ManagerError;
 use aegis_updates_model::base::digest::Digest;
@@ -26,8 +28,9 @@ impl Executor {
             .is_some_and(|it| it.fence.shuts_clients_out())
     }
 
-    /// Stops the dependent units while they can still finish their writes. If that fails, they stop
-    /// together with the database.
+    /// Stops the dependent units before the fence is raised, while they can still finish their writes. If
+    /// that fails, they stop together with the database. Does nothing if this database gets no fence, or
+    /// if the fence is already up.
     pub(super) async fn stop_dependents(&self, time_limit: Millis) {
         if !self.adapter.can_refuse_clients() || self.shuts_clients_out() {
             return;
@@ -42,12 +45,13 @@ impl Executor {
         }
     }
 
-    /// Starts the dependent units again once clients are let in. An earlier start could leave them
-    /// failed. Called every second.
+    /// Starts the dependent units again, unless the fence is up or a restart is about to raise it. A unit
+    /// that starts behind the fence cannot connect, and could stay failed. Called every second.
     pub(super) async fn start_dependents(&self) -> Result<(), ManagerError> {
         let Ok(_lock) = self.dependents_lock.try_lock() else {
             return Ok(());
         };
+        // `holds_writes` is set until the peers' writes that were stored during the restart are replayed.
         let is_restarting = |ledger: &Ledger| {
             ledger.data.holds_writes
                 || matches!(
@@ -56,9 +60,10 @@ impl Executor {
                 )
         };
         let protector = self.protector.as_ref();
+        // The host has "given up" if it neither works on a restart nor expects a rollback.
         let may_raise_fence = self.adapter.can_refuse_clients()
             && protector.is_some_and(|it| !it.fence.has_given_up());
-        // Until the ledger is known, a restart may be in progress.
+        // Until the executor has seen the ledger, it must assume that a restart is in progress.
         let must_wait = may_raise_fence
             && self
                 .latest
@@ -71,7 +76,8 @@ impl Executor {
         }
         self.process.start_dependents().await
     }
-    /// Waits for the `after_start` hook of the process that is being verified.
+    /// Waits for the `after_start` hook of the process that is being verified. Returns at once if the
+    /// node is not being verified, or if no process is found.
     pub(super) async fn await_hook(&self) -> Result<(), Failure> {
         let Some(time_limit) = self.start_timeout() else {
             return Ok(());
@@ -87,12 +93,13 @@ impl Executor {
     }
 
     /// Waits for the `after_start` hook and for the commands that the process manager runs after a
-    /// start, such as `ExecStartPost=`. Their failure fails an update, but never a rollback.
+    /// start, such as `ExecStartPost=`. Their failure fails an update. It never fails a rollback, which
+    /// must bring the node back into service. Does nothing unless the node is being verified.
     pub(super) async fn collect_start(&self) -> Result<(), Failure> {
         let Some(time_limit) = self.start_timeout() else {
             return Ok(());
         };
-        // Without a fence, the start itself has waited for both.
+        // Without a fence, the start has already waited for the hook and for the manager's commands.
         if !self.adapter.can_refuse_clients() {
             return Ok(());
         }
@@ -106,12 +113,12 @@ impl Executor {
         if is_rollback {
             return Ok(());
         }
-        // Our timeout is no failure. The manager has its own, and if that ends the process, the
-        // health checks after the update notice it.
+        // Reaching `time_limit` is no failure. The manager has its own timeout for these commands. If the
+        // manager then stops the database, the health checks after the update notice the exit.
         let manager = manager.unwrap_or(Ok(()));
         hook.and(manager.map_err(|error| Failure {
-            // The release is not to blame. It has passed its verification, and the command may have
-            // failed only because the fence made it wait.
+            // `is_own` blames the host, and not the release. The release has passed its verification, and
+            // the command may have failed only because the fence made it wait.
             is_own: true,
             ..Failure::new(FailureKind::Permanent, error.to_string())
         }))
@@ -123,8 +130,8 @@ impl Executor {
         is_verifying.then_some(latest.work()?.intent.deadlines.start)
     }
 
-    /// Removes the firewall rules for a rollback's last attempt to start `binary`, in case they are
-    /// what keeps it from starting.
+    /// Removes the firewall rules before a rollback's last attempt to start `binary`. Even this previous
+    /// binary has failed to start with the rules in place, so the rules may be the cause.
     pub(super) async fn step_aside(&self, binary: Digest) {
         if let Some(protector) = &self.protector
             && let Err(why) = protector.fence.step_aside(binary).await
@@ -133,8 +140,9 @@ impl Executor {
         }
     }
 
-    /// Stores the peers' replicated writes again after `step_aside`, and records whether the
-    /// database has started without the rules.
+    /// Ends the attempt that `step_aside` began. The host intercepts and stores the peers' replicated
+    /// writes again, but clients stay admitted. `has_started` is true if the attempt started the
+    /// database.
     pub(super) async fn step_back(&self, has_started: bool) {
         if let Some(protector) = &self.protector
             && let Err(why) = protector.fence.step_back(has_started).await

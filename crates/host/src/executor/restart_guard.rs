@@ -1,9 +1,9 @@
 //! Keeps the daemon from starting a database that crashed as the leader of its replication group.
 //!
-//! In a database without elections, it would lead again with whatever it last saved, and its
-//! followers would replace their newer data with that. The *restart guard* (`LeaderGuard`) holds
-//! such a start. The built-in supervisor applies the guard itself, and this file applies it to the
-//! starts that the daemon requests from an external process manager.
+//! If the database has no elections, a crashed leader would lead again with whatever it last saved, and
+//! its followers would replace their newer data with that state. The *restart guard* (`LeaderGuard`)
+//! blocks such a start until an operator decides. The built-in supervisor applies the guard itself. This
+//! file applies it to the starts that the daemon requests from an external process manager.
 
 use aegis_updates_host_database::Adapter;
 
@@ -15,7 +15,8 @@ impl Executor {
         matches!(&*self.adapter, Adapter::Http(http) if http.has_restart_guard())
     }
 
-    /// Whether the executor must apply the guard, because the built-in supervisor does not.
+    /// Whether the executor must apply the guard: it is enabled, and an external manager runs the
+    /// database. `uses_configured_launch` is true only for the built-in supervisor.
     fn guards_starts(&self) -> bool {
         self.has_restart_guard() && !self.process.uses_configured_launch()
     }
@@ -24,13 +25,14 @@ impl Executor {
         matches!(self.process.find_process().await, Ok(Some(process)) if process.is_running())
     }
 
-    /// If the guard holds the start, returns the reason and what the operator can do.
+    /// If the guard blocks the start, returns the reason and what the operator can do.
     pub(super) async fn crashed_leader_hold(&self) -> Option<String> {
         if !self.guards_starts() || self.is_known_to_run().await {
             return None;
         }
         let mut guard = self.leader_guard.lock().await;
         let why = Box::pin(guard.check()).await?;
+        // `why` offers two choices: promote a follower, or start this leader and lose its unsaved writes.
         Some(format!(
             "{why}. In both cases, then start it with its process manager"
         ))

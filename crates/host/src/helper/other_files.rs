@@ -1,10 +1,10 @@
 //! Lists the *other files* in Aegis's data directory: those that belong to no data model (a kind of
 //! data, such as `sql`) whose records the daemon can count.
 //!
-//! A new release may keep data in such a file, which the previous binary would ignore after a
-//! rollback without any count noticing. This module describes each file's content, and observes
-//! which files a binary opens during a trial, a run on a copy of the data. The `node` crate's data
-//! decision judges the result. All functions block.
+//! A new release may keep data in such a file. After a rollback, the previous binary would ignore that
+//! data, and no record count would show the loss. This module therefore describes each file's content,
+//! and observes which files a binary opens during a trial, a run on a copy of the data. The `node`
+//! crate's data decision judges the result. All functions block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -24,14 +24,14 @@ use rustix::io::Errno;
 /// others hold no records.
 const IGNORED_ENTRIES: [&str; 4] = ["vault", "audit_logs", "staging", "tmp"];
 const TEMPORARY_SUFFIXES: [&str; 6] = [".tmp", ".temp", ".swp", ".lock", ".pid", "~"];
-/// Every version reads these, and creates them when they are first needed. Their appearance
-/// therefore says nothing about a release.
+/// Every Aegis version reads these files, and creates them when they are first needed. They are listed as
+/// `is_common`, which means that no particular release introduced them.
 const COMMON_FILES: [&str; 2] = ["settings.json", "breach_incidents.json"];
-/// Old time-series points. They are in a model's directory, but no count covers them, so they are
-/// listed too.
+/// The directory of old time-series points. It is inside a model's directory, but no record count covers
+/// it, so its files are listed as other files.
 const COLD_TIER: &str = "timeseries/cold";
-/// A larger file is described without reading it, because the node may be out of rotation
-/// meanwhile.
+/// The largest file that is read in full. Reading a larger one could keep the node out of rotation for
+/// too long.
 const READ_BYTES_MAX: u64 = 1 << 20;
 
 /// Decides which paths of the data directory are other files.
@@ -41,8 +41,8 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Returns `None` for a database other than Aegis. Its configuration need not say which files
-    /// hold its data, and its storage engine may compact them freely.
+    /// Returns `None` for a database other than Aegis, whose files are not listed. The daemon may not
+    /// know which of them hold its data, and its storage engine may rewrite them at any time.
     pub(crate) fn of(adapter: &Adapter) -> Option<Self> {
         let claimed = adapter.model_files().into_values().flatten().collect();
         adapter.surveys_files().then_some(Self { claimed })
@@ -51,7 +51,8 @@ impl Scope {
     /// Whether `path`, which is relative to the data directory, is an other file or a directory of
     /// them.
     pub(crate) fn contains(&self, path: &Path) -> bool {
-        // A claim on a parent directory does not extend to the cold tier.
+        // A model's claim on `timeseries` does not cover `COLD_TIER`, unless the claim names that
+        // directory.
         let is_claimed = |claim: &String| {
             path.starts_with(claim)
                 && (claim.starts_with(COLD_TIER) || !path.starts_with(COLD_TIER))
@@ -62,9 +63,9 @@ impl Scope {
             || TEMPORARY_SUFFIXES.iter().any(|it| name.ends_with(it)))
     }
 
-    /// Whether the top-level names in `directory` prove that it has no other file. The daemon then
-    /// need not start the root helper to list them. An empty listing proves nothing, because the
-    /// daemon's sandbox may hide the directory.
+    /// Whether the top-level names in `directory` prove that it has no other file. The daemon then need
+    /// not start the root helper to list the files. An empty listing proves nothing, because the daemon's
+    /// sandbox may hide the directory.
     pub(crate) fn is_absent_from(&self, directory: &Path) -> bool {
         let entries = data_entries(directory, Path::new("")).unwrap_or_default();
         !entries.is_empty()
@@ -72,9 +73,9 @@ impl Scope {
             && matches!(directory.join(COLD_TIER).try_exists(), Ok(false))
     }
 
-    /// Lists and describes the other files of a data directory. In a stored copy, `follows_links`
-    /// must be false: it is read as root, and a link could lead to a file that the database's user
-    /// may not read.
+    /// Lists and describes the other files of a data directory. For a stored copy, `follows_links` must
+    /// be false: root reads the copy, and a link could lead to a file that the database's user may not
+    /// read.
     pub(crate) fn list(&self, data: &DataDir, follows_links: bool) -> Result<OtherFiles, Error> {
         let mut files = OtherFiles::new();
         let mut pending = Vec::from_iter(data.list(Path::new(""))?);
@@ -110,6 +111,8 @@ impl Scope {
     }
 }
 
+/// Describes one file. A *foreign* file is root's although the database runs as another user. No release
+/// can have created it, so it counts as common.
 fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<OtherFile, Error> {
     Ok(OtherFile {
         content: measure(data.open_file(path)?, metadata).map_err(io_context("read", path))?,
@@ -119,7 +122,7 @@ fn describe(data: &DataDir, path: &Path, metadata: &fs::Metadata) -> Result<Othe
 }
 
 /// Describes a file's content. A large file is identified only by its first byte, its size and its
-/// time of modification, which copies keep.
+/// modification time. A copy of the data directory preserves all three.
 fn measure(file: File, metadata: &fs::Metadata) -> io::Result<Content> {
     let is_large = metadata.len() > READ_BYTES_MAX;
     let mut bytes = Vec::new();

@@ -1,21 +1,24 @@
-//! Converts the files that earlier releases left in a daemon's data directory.
+//! Converts the files that earlier releases of aegis-updates left in a daemon's data directory. It runs
+//! when the daemon starts, and has two tasks.
 //!
-//! `plain_exports` encrypts the exported secrets. Otherwise only `state.json` of the data checks has
-//! older forms:
+//! First, `plain_exports` encrypts any secrets that were exported from the database as plain text.
+//!
+//! Second, it converts `state.json`, the state of the *data checks*, which keep a restart of the database
+//! from losing data. The current form keeps that state in the field `records`. The older forms are:
 //!
 //! | Release | Form | Module |
 //! |---|---|---|
-//! | 0.1.0 | Baselines and a restart in place of `records` | `baselines` |
-//! | 0.2.0 | The restore of a `--back-up-data` copy beside `records` | `backup_restore` |
-//! | Up to 0.7.0 | Unreported findings in a list for each check | `outbox` |
+//! | 0.1.0 | No `records`. Other fields hold the record counts and the restart in progress | `baselines` |
+//! | 0.2.0 | A separate field tracks the restore of a whole data directory | `backup_restore` |
+//! | Up to 0.7.0 | Each check has its own list of results to report, instead of one queue | `outbox` |
 //!
-//! Any later release may have left these forms, because it rewrote the file only with a change.
-//! The conversion is one atomic write, so after a crash or on a full disk the next start repeats it.
-//! A current file is never written, because an export of secrets may be reading it.
+//! Later releases rewrote the file only when the state changed, so an old form can outlast its release.
+//! The conversion is one atomic write, so after a crash or on a full disk the next start repeats it. A
+//! file in the current form is never rewritten, because a process that exports secrets may be reading it.
 //!
-//! The daemon cannot convert two things at its start, so each has a `migration` module beside its
-//! owner: the copies in the database's directory (`host-database`), and PM2's `kill_timeout`
-//! (`host-managers`).
+//! Two other conversions cannot run at the daemon's start, and have their own `migration` modules: the
+//! copies in the database's directory (in `host-database`), and PM2's `kill_timeout` (in
+//! `host-managers`).
 
 mod backup_restore;
 mod baselines;
@@ -52,13 +55,16 @@ struct Stored {
     whole_restore: Option<WholeRestore>,
 }
 
-/// Converts the files in the directory of the data checks. The daemon must not start if this fails,
-/// because it would overlook an unfinished restore. Blocking.
+/// Converts the files in `data_checks`, the directory of the data checks. The daemon must not start if
+/// this fails: it would overlook an unfinished restore that is recorded in an old form, and could start
+/// the database on half-restored files. Blocking.
 ///
-/// If the state needs a conversion, this fails while a daemon holds `executor_lock`.
+/// A running daemon holds `executor_lock`. If `state.json` needs a conversion, this fails while that lock
+/// is held, so that two processes never write the file.
 pub fn run(data_checks: &Path, executor_lock: &Path, install: &Install) -> Result<(), Error> {
     let key = ExportKey::of(data_checks, install);
-    // A plain export can still be imported, which deletes it.
+    // A failure is only logged. The daemon can still import a plain-text export, and deletes it
+    // afterwards.
     if let Err(why) = plain_exports::encrypt_all(data_checks, executor_lock, &key) {
         tracing::warn!(%why, "cannot check that the exported secrets are encrypted");
     }
@@ -67,7 +73,7 @@ pub fn run(data_checks: &Path, executor_lock: &Path, install: &Install) -> Resul
         return Ok(());
     }
     let _lock = ExecutorLock::try_acquire(executor_lock).map_err(cannot_migrate(&path))?;
-    // A daemon may have written the file until it released the lock.
+    // Read the file again, because a daemon may have changed it before this process got the lock.
     let Some(file) = read_outdated(&path)? else {
         return Ok(());
     };
@@ -78,12 +84,14 @@ pub fn run(data_checks: &Path, executor_lock: &Path, install: &Install) -> Resul
     Ok(())
 }
 
-/// Returns the file's content if it needs the conversion.
+/// Returns the content of `state.json` if it has an old form, and `None` otherwise. The conversions that
+/// work on raw JSON are already applied to the result, and `Stored::convert` does the rest.
 fn read_outdated(path: &Path) -> Result<Option<Value>, Error> {
     let mut file = match json_file::read::<Value>(path) {
         Ok(Some(file)) => file,
         Err(error) if error.source.raw_os_error().is_some() => return Err(error),
-        // The daemon's check for damaged files reports invalid JSON, and names the repair.
+        // A missing file needs no conversion. Invalid JSON is left to the daemon's check for damaged
+        // files, which tells the operator how to repair it.
         Ok(None) | Err(_) => return Ok(None),
     };
     let has_old_field = OLD_FIELDS.iter().any(|name| file.get(name).is_some());

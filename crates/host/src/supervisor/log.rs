@@ -11,8 +11,8 @@ use aegis_updates_host_os::{files, guarded};
 use rustix::fs::OFlags;
 
 const DEV_NULL: &str = "/dev/null";
-/// The most that `tail` reads. It holds about a thousand typical lines and fits in one message
-/// between members.
+/// The most bytes that `tail` reads. That is about a thousand typical lines, and fits in one message
+/// between daemons.
 const TAIL_MAX: u64 = 256 * 1024;
 
 /// Opens a log in append mode, so that writes go to the end even after the file is truncated.
@@ -30,7 +30,8 @@ pub fn open(path: &Path) -> Result<File, Error> {
     .map_err(io_context("open", DEV_NULL.as_ref()))
 }
 
-/// Rotates the log if it exceeds `size_max`, and returns whether it did.
+/// Rotates the log if it exceeds `size_max` bytes, and returns whether it did. `files_kept` includes the
+/// current log.
 ///
 /// Older logs are renumbered, and the current one is copied to `.1` and truncated, so the database
 /// keeps its file descriptor. A line or two written between the copy and the truncation can be
@@ -64,7 +65,8 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
     copied.map(|_| true)
 }
 
-/// The copy may have another owner than the log, so it gets no execute or set-ID bits.
+/// Copies `log` to the new file `to`, with the same read and write permissions. The copy may have another
+/// owner than the log, such as root, so it gets no execute or set-ID bits.
 fn copy(mut log: &File, to: &Path) -> io::Result<u64> {
     let (metadata, mut file) = (log.metadata()?, files::create_exclusive(to, 0o600)?);
     file.set_permissions(fs::Permissions::from_mode(
@@ -93,10 +95,12 @@ pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
     Ok(last.map(|line| (*line).to_owned()).collect())
 }
 
-/// Returns the file to which process `pid` writes the log at `path`. That is another file if
-/// logrotate has renamed the log, because the database cannot reopen its standard output. Blocking.
+/// Returns the file to which the database process `pid` currently writes its log. That is `path`, unless
+/// logrotate has renamed the file: the database cannot reopen its standard output, so it keeps writing to
+/// the renamed file. Fails if that file was deleted. Blocking.
 ///
-/// The database controls its descriptors, so only a rotated name beside `path` is accepted.
+/// The database could point its output at any file to make the daemon read it. A renamed file is
+/// therefore accepted only if it is beside `path`, and its name starts with the log's name.
 pub(crate) fn current_path(path: &Path, pid: u32) -> io::Result<PathBuf> {
     let rotated = || {
         let open = fs::read_link(format!("/proc/{pid}/fd/1")).ok()?;

@@ -1,8 +1,9 @@
 //! The daemon's client for the built-in supervisor (`manager = "own"`), which runs a database that
 //! has no other process manager.
 //!
-//! It sends requests over the supervisor's control socket, and spawns a supervisor if none
-//! responds. It never starts the database itself.
+//! The supervisor is a separate process that outlives the daemon. This client sends requests over the
+//! supervisor's control socket, and spawns a supervisor if none responds. It never starts the database
+//! itself.
 
 use std::ffi::OsString;
 use std::io;
@@ -26,13 +27,13 @@ use tokio::time::{Instant, sleep};
 use super::state::SupervisorState;
 use super::{ConfigComparison, Outcome, Reply, Request, Status, SupervisorSettings, log, socket};
 
-/// The timeout for a request. A start may have to hash the binary, which takes far less on any disk
-/// that is fit for a database.
+/// The timeout for a start request, and the margin for a stop request. The slowest part of a start is
+/// hashing the binary, which takes far less than this.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const SUPERVISOR_START_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait for a port that has no visible owner, because the kernel may still be cleaning
-/// up a process that exited.
+/// How long to wait for the database's port to become free, if it is in use but no process is seen to own
+/// it. The kernel may still be cleaning up after a process that exited.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The `ProcessManager` for a database that runs under the built-in supervisor.
@@ -41,8 +42,8 @@ pub struct BuiltinManager {
     settings: SupervisorSettings,
     /// The database's TCP port on this host.
     port: u16,
-    /// Alternative command lines that start a supervisor, such as `aegis-updates run-database
-    /// --config FILE`. Each attempt uses the next one.
+    /// Alternative command lines that start a supervisor, such as `aegis-updates run-database --config
+    /// FILE`. Successive spawns take them in turn, so one that does not work cannot block the others.
     commands: Vec<Vec<OsString>>,
     spawn_count: AtomicUsize,
     /// Held while a supervisor is spawned, so that concurrent callers spawn only one.
@@ -69,16 +70,19 @@ impl ProcessManager for BuiltinManager {
         true
     }
 
+    /// Always succeeds, because the supervisor can keep the database stopped after a requested stop.
     fn check_can_stay_stopped(&self) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async { Ok(()) })
     }
 
-    /// Ignores `stays_down`, because the supervisor always waits for a start request or for its own
-    /// timeout.
+    /// Stops the database, and waits up to `timeout` for its exit. The flag that asks a manager to keep
+    /// the database down is ignored. After every stop, the supervisor waits for a start request or for a
+    /// timeout of its own.
     fn stop(&self, timeout: Duration, _: bool) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
-            // The supervisor responds when `timeout` expires. The margin allows for a busy host.
+            // The supervisor responds at the latest when `timeout` expires. The margin allows for a busy
+            // host.
             let limit = timeout.saturating_add(REQUEST_TIMEOUT);
             let reply = self.call(&Request::stop(timeout), limit).await?;
             into_result(reply, timeout).map(drop)
@@ -89,6 +93,8 @@ impl ProcessManager for BuiltinManager {
         Box::pin(async move { self.status().await.is_ok_and(|status| status.stopping) })
     }
 
+    /// Makes the supervisor forget a stop that has timed out, so that the next `stop` sends its signal
+    /// again.
     fn forget_overdue_stop(&self, _stays_down: bool) -> BoxFuture<'_, Result<(), ManagerError>> {
         Box::pin(async move {
             self.call(&Request::ForgetStop, STATUS_TIMEOUT)
@@ -125,6 +131,8 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
+    /// Spawns a supervisor if none is listening, and then returns a message for the operator. If one is
+    /// running, asks it to switch to an upgraded aegis-updates binary.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, ManagerError>> {
         Box::pin(async move {
             match self.status().await {
@@ -164,12 +172,15 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
+    /// Explains why the supervisor could not start the database, or else how it last crashed, with its
+    /// last log lines. The report is empty if the last exit was requested, or if the supervisor does not
+    /// respond.
     fn describe_failure(&self) -> BoxFuture<'_, FailureReport> {
         Box::pin(async move {
             let Ok(status) = self.status().await else {
                 return FailureReport::default();
             };
-            // If the supervisor could not start the database, its log has nothing to add.
+            // If the supervisor could not start the database, the database's log has nothing to add.
             if status.problem.is_some() && status.database.is_none() {
                 return FailureReport {
                     causes: Vec::from_iter(status.problem),
@@ -207,9 +218,10 @@ impl ProcessManager for BuiltinManager {
             let is_supervised = status
                 .as_ref()
                 .is_some_and(|status| status.started_by_supervisor);
-            // A difference from the configuration is expected if the supervisor started the
-            // database: the next restart applies it. Otherwise it is drift, an outside change that
-            // a restart would discard.
+            // The running database may differ from its configuration. If the supervisor started it, the
+            // operator has since edited the configuration, and the next restart applies that pending
+            // change. If it was started by hand, the difference is drift: settings that a restart would
+            // discard.
             ManagerStatus {
                 name: "its own supervisor".to_owned(),
                 stopped_by_operator: false,
@@ -250,10 +262,10 @@ impl BuiltinManager {
         }
     }
 
-    /// Asks the supervisor to re-execute itself if its binary was replaced.
+    /// Asks the supervisor to re-execute itself if the aegis-updates binary was replaced.
     ///
-    /// This is done once per daemon start, because the daemon may have been started by a package
-    /// upgrade. The request is repeated if a stop is in progress.
+    /// A package upgrade restarts the daemon but not the supervisor, so each daemon asks once. If the
+    /// supervisor declines because it is stopping the database, the next call asks again.
     async fn request_reexec(&self) {
         if self.reexec_requested.load(Ordering::Relaxed) {
             return;
@@ -309,8 +321,8 @@ impl BuiltinManager {
         }
     }
 
-    /// Fails if the database's port is held by a process that is neither the database nor in the
-    /// Unix session of a current or recent database process.
+    /// Fails if an unrelated process listens on the database's port. A process is related if it is the
+    /// database, or is in the Unix session of a current or recent database process, as a child of it is.
     async fn check_port_owner(&self) -> Result<(), ManagerError> {
         let port = self.port;
         let state = self.load_state().await?;
@@ -348,6 +360,7 @@ impl BuiltinManager {
         state.await.map_err(ManagerError::Io)
     }
 
+    /// Runs the next of `commands`, with its output in `supervisor.log`. Does not wait for a response.
     async fn spawn_supervisor(&self) -> Result<(), files::Error> {
         let data_dir = &self.settings.data_dir;
         let path = data_dir.join("supervisor.log");

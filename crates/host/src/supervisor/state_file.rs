@@ -1,4 +1,5 @@
-//! Persists the supervisor's state in a background task.
+//! Persists the state of the built-in supervisor, the process that starts and stops the database. A
+//! background task does the writing.
 //!
 //! A full or hung disk must not keep the supervisor from managing the database. Callers therefore
 //! wait only briefly for a write, and a failed write is retried until it succeeds.
@@ -34,7 +35,8 @@ impl StateFile {
         Self { newest, attempted }
     }
 
-    /// Writes the state. It is on disk when this returns, unless the disk is full or slow.
+    /// Passes `state` to the writer task, and waits up to `WRITE_TIMEOUT` for its attempt. The state is
+    /// on disk when this returns, unless the write failed or is slow.
     pub(crate) async fn write(&mut self, state: SupervisorState) {
         let sequence = self.newest.borrow().0 + 1;
         self.newest.send_replace((sequence, state));

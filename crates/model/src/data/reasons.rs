@@ -15,7 +15,8 @@ pub use self::consent::Consent;
 pub use self::finding::Finding;
 pub use self::objection::{Action, Objection, does_not_start};
 
-/// This is an objection, or only a finding if the operator has accepted the loss of those writes.
+/// Text that two messages share. It is an `Objection`, unless the operator has accepted the loss of the
+/// peers' replicated writes. It is then only a `Finding`.
 const WRITES_NOT_STORED: &str =
     "this host cannot store replicated writes while the database is down";
 

@@ -1,8 +1,8 @@
 //! Defines the request with which a host has the data checks examine one restart.
 //!
-//! The checks run twice: as a *rehearsal* on a copy of the data while the node still serves, and
-//! again just before the database stops. They either allow the restart or refuse it because it
-//! would lose data.
+//! The *data checks* either allow a restart of the database, or refuse it because it would lose data.
+//! They run twice: as a *rehearsal* on a copy of the data while the node still serves, and again just
+//! before the database stops.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,8 @@ use crate::plans::deadlines::Deadlines;
 /// The restart to check, and the plan's options for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataTask {
-    /// The number of the cluster's order to this node. It increases with each new order.
+    /// The generation of the intent that this restart serves. It increases with each new intent for the
+    /// node.
     pub generation: Generation,
     /// The binary to start.
     pub target: Digest,
@@ -23,7 +24,8 @@ pub struct DataTask {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     pub is_rollback: bool,
-    /// This is an update to an older version, which converts data as a rollback does.
+    /// This is an update to an older version. As in a rollback, the data may need a conversion
+    /// (`may_convert`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_downgrade: bool,
     /// The plan cannot be rolled back, so it makes no copy of the data.
@@ -41,7 +43,8 @@ pub struct DataTask {
 }
 
 impl DataTask {
-    /// Whether data that the target cannot read may be exported into a form that it can.
+    /// Whether the host may *convert* data that the target cannot read, by exporting it in an older
+    /// format. Only a move to an older binary needs that.
     pub const fn may_convert(&self) -> bool {
         self.is_rollback || self.is_downgrade
     }

@@ -1,8 +1,10 @@
 //! The main loop of the host state machine, which decides each step of a node's update. One call of
 //! `advance` handles an input, drives the work as far as possible, and sends reports.
 //!
-//! The steps are functions in the sibling modules. `StepContext` gives them the state and the few
-//! operations that they share.
+//! The *work* is the intent that the host is carrying out. It passes through *steps*, which are functions
+//! in the sibling modules, and each step has *parts*. A part usually runs one *effect*, an operation on
+//! the host such as a stop. `StepContext` gives the steps the durable state (`ledger`), the volatile
+//! state (`memory`) and the few operations that they share.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::now::Now;
@@ -50,7 +52,7 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     context.handle_reboot();
     context.handle_input(input);
     if context.memory.started_ms.is_some() {
-        // Earlier inputs are only recorded: nothing runs until `Input::Restarted` has arrived.
+        // Nothing runs until `Input::Restarted` has set `started_ms`. Inputs before it are only recorded.
         permits::accept_new_generation(&mut context);
         for _ in 0..TRANSITIONS_MAX {
             if context.drive() == Flow::Wait {
@@ -71,8 +73,9 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
 
 /// Whether the ledger has changed in a way that must survive a crash.
 ///
-/// Removing acknowledged reports is no such change, because the log would acknowledge them again. A
-/// loss of data is the exception, because a host that rejoins would report it a second time.
+/// The `outbox` holds the reports that the cluster has not acknowledged yet. Removing acknowledged ones
+/// needs no write: after a crash, the Raft log shows again that they were received. A report of lost data
+/// is the exception, because a host that rejoins a cluster would report that loss a second time.
 fn must_persist(mut before: Ledger, after: &Ledger) -> bool {
     if let Some(acknowledged) = before.outbox.strip_suffix(after.outbox.as_slice())
         && !acknowledged.iter().any(reports::is_loss)
@@ -85,8 +88,9 @@ fn must_persist(mut before: Ledger, after: &Ledger) -> bool {
 impl StepContext<'_> {
     /// Resets the stored times after a reboot, which restarts the boot-time clock.
     ///
-    /// Timeouts start over and any permit is requested again. Otherwise a lease from the previous
-    /// boot could appear to be valid.
+    /// Timeouts start over, and any permit is requested again. A permit is valid for a limited time from
+    /// its request, so one from the previous boot could otherwise appear to be valid. The previous boot's
+    /// database process, and an operator's stop of it, are forgotten too.
     fn handle_reboot(&mut self) {
         if self.ledger.boot == Some(self.now.boot) {
             return;
@@ -132,8 +136,11 @@ impl StepContext<'_> {
         }
     }
 
-    /// Handles a daemon start. An effect that was in flight may or may not have happened, so
-    /// whatever it could have changed is probed again and is not reported as an external change.
+    /// Handles a daemon start: resets the volatile state, restarts the timeouts and republishes the
+    /// readiness.
+    ///
+    /// An effect that was in flight may or may not have happened. The host therefore forgets which binary
+    /// or process it `expected`, so that the next probe's result is not reported as an external change.
     fn handle_daemon_start(&mut self) {
         *self.memory = Memory {
             started_ms: Some(self.now.ms),
@@ -168,6 +175,8 @@ impl StepContext<'_> {
         self.request_probe();
     }
 
+    /// Records an effect's result, and passes it to the module that started the effect. Ignores the
+    /// result of an effect that is not in flight.
     fn handle_effect_done(&mut self, done: EffectDone) {
         let Some(in_flight) = self
             .ledger
@@ -190,8 +199,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Makes one transition. Nothing starts while an effect is in flight, so that two effects or
-    /// generations never act on the host at once.
+    /// Makes one transition. Nothing starts while an effect is in flight, so that two effects never act
+    /// on the host at once. If a newer intent has replaced the work, its effect may be cancelled.
     fn drive(&mut self) -> Flow {
         if self.ledger.in_flight.is_some() {
             permits::cancel_if_superseded(self);

@@ -1,12 +1,13 @@
 //! Prevents an automatic rollback from discarding client writes.
 //!
-//! With `--back-up-data`, the host copies the data directory before the new release starts, and
-//! starting the old binary restores that copy. Any writes since the copy are then lost, so only an
-//! operator may request such a rollback, and the data checks then require `--accept-loss`. The host's
-//! durable state (the ledger) records the copy.
+//! With `--back-up-data`, the host copies the data directory before the new release starts. Starting the
+//! old binary again restores that copy, which discards any writes since. Only an operator may request
+//! such a rollback, and the data checks then require `--accept-loss`. The host's durable state (the
+//! ledger) records the copy, and whether clients may have written since.
 //!
-//! The cluster pauses a plan if it knows of such writes. The host checks too, because the cluster
-//! can miss them if the host was unreachable or returned its node to rotation in the meantime.
+//! The leader pauses a plan instead of rolling it back if it knows of such writes. The host checks too,
+//! because the leader may not know that the node has served clients, for example if the host was
+//! unreachable.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::ids::PlanId;
@@ -18,7 +19,8 @@ use super::action::DataCopy;
 use super::context::StepContext;
 use super::ledger::Work;
 
-/// The newest data-directory copy. Starting `binary` restores it, in any plan.
+/// The newest data-directory copy, which holds the files of the old `binary`. Starting that binary
+/// restores the copy, even in a later plan than the `plan` that made it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataCopyRecord {
     #[serde(rename = "of")]
@@ -28,8 +30,8 @@ pub struct DataCopyRecord {
     pub is_outdated: bool,
 }
 
-/// Records the copy that the current work makes. A retry or a later plan keeps this binary's
-/// earlier copy, so `is_outdated` is not reset.
+/// Records the copy that the update in progress makes, if any. If the same binary already has a copy, a
+/// retry or a later plan keeps that copy, so its record and `is_outdated` stay as they are.
 pub(super) fn record_data_copy(context: &mut StepContext) {
     if let Some(DataCopy { binary, plan, .. }) = context.work().and_then(Work::data_copy) {
         let is_same = |record: &DataCopyRecord| record.binary == binary;
@@ -42,11 +44,11 @@ pub(super) fn record_data_copy(context: &mut StepContext) {
     }
 }
 
-/// Marks the copy as outdated once another binary can serve clients, and forgets it once its
-/// own binary is running again.
+/// Marks the copy as outdated once another binary can serve clients. Forgets the copy once the old binary
+/// is both installed and running again, because its start has then restored the copy.
 ///
-/// This runs in the same call that makes the node ready. The flag is therefore persisted before
-/// any client can write, and a crash cannot hide those writes.
+/// This runs in the same call of `advance` that returns the node to rotation. `is_outdated` is therefore
+/// persisted before any client can write, and a crash cannot hide those writes.
 pub(super) fn track_client_writes(context: &mut StepContext) {
     let (Some(record), Some(probe)) = (&mut context.ledger.data_copy, &context.memory.probe) else {
         return;
@@ -57,6 +59,7 @@ pub(super) fn track_client_writes(context: &mut StepContext) {
     // Forget the copy only on a probe taken after the last change to the host, with no binary
     // swap outstanding.
     let is_fresh = probe.at_ms >= context.memory.changed_ms && !context.ledger.binaries.swapped;
+    // `digest` is the running binary, and `installed` is the one that the next start would run.
     if digest.or(installed) != Some(record.binary) {
         record.is_outdated |= context.ledger.rotation.ready && probe.reports_healthy;
     } else if is_fresh && digest == installed {
@@ -67,6 +70,7 @@ pub(super) fn track_client_writes(context: &mut StepContext) {
 /// Whether rolling back to `target` would discard client writes without an operator having
 /// requested it.
 pub(super) fn rollback_loses_writes(context: &StepContext, target: Digest) -> bool {
+    // The leader sets `must_keep_writes` in an automatic rollback, and clears it in an operator's.
     let is_requested = matches!(
         context.work().map(|work| &work.intent.goal),
         Some(Goal::Rollback {

@@ -1,5 +1,9 @@
-//! Notices the exits of the database from health probes, writes them to the record of runs (`runs`),
-//! and decides when they fail the verification of an update.
+//! Notices from health probes that the database has exited, and decides when exits fail an update.
+//!
+//! Each start and exit is written to `Ledger::runs`, the history of the database's processes. After an
+//! update's restart, *verification* waits for the new process to become healthy, and the *soak* then
+//! checks that it stays healthy for a set time. A process is *supervised* if its process manager restarts
+//! it after a crash.
 
 use aegis_updates_model::fleet::observation::{Notice, Report, UnsavedExit};
 use aegis_updates_model::plans::progress::Step;
@@ -14,7 +18,7 @@ use super::runs::Cause;
 /// This many crashes fail verification immediately, without waiting for the timeout.
 const CRASHES_MAX: u64 = 3;
 
-/// The volatile evidence about the exits of the database.
+/// What this daemon has seen of the database's exits. It is kept only in memory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ExitWatch {
     /// The latest process that a probe of this daemon has found.
@@ -23,17 +27,19 @@ pub struct ExitWatch {
     pub restart_count_baseline: Option<u64>,
     /// When the new process was first found to have exited during verification.
     pub first_exit_ms: Option<u64>,
-    /// The database restarted after verification, and has not been healthy since.
+    /// The database has restarted after verification. `report_recovery` reports that once it is healthy
+    /// again.
     pub has_unreported_restart: bool,
 }
 
-/// Compares the probed process with the expected one, and records an exit or a start. No process is
-/// expected after the host's own stop or a reboot, so neither is taken for an exit here.
+/// Compares the probed process with the one that the ledger expects, and records an exit or a start. The
+/// ledger expects no process after the host's own stop or a reboot, so neither counts as an exit here.
 pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
     let expected_binary = context.ledger.expected.digest;
     if let Some(expected) = context.ledger.expected.process {
         let runs = &mut context.ledger.runs;
-        // A stored ledger may have an expected process and no runs.
+        // A ledger that was loaded from disk may lack the run of its expected process. Add that run, so
+        // that an exit can be recorded for it.
         if !runs.is_latest(expected) {
             runs.record_running(expected, expected_binary, probe.at_ms);
         }
@@ -54,11 +60,12 @@ pub(super) fn record(context: &mut StepContext, probe: &HealthProbe) {
     }
 }
 
-/// Records that `exited` is gone. Runs for every probe up to the first that finds the next process.
+/// Records that `exited` is gone, reports a possible crash once, and updates `ExitWatch`. Runs for every
+/// probe up to the first that finds the next process.
 fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) {
     let cause = find_cause(context, exited, probe);
     context.ledger.runs.record_end(cause, probe.at_ms);
-    // The plan does not judge the database until it is back from an operator's stop.
+    // An operator has stopped the database. Until it is back, no exit counts against the release.
     if context.ledger.is_stopped_on_request() {
         return;
     }
@@ -75,7 +82,8 @@ fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) 
                 .first_exit_ms
                 .get_or_insert(probe.at_ms);
         }
-        // The restart of an unsupervised process is reported as an external change.
+        // Only a supervised restart is reported here. If an unsupervised process was replaced, the
+        // probe's handler reports that as an external change.
         Some(process) if process.supervised => {
             context.memory.exits.has_unreported_restart |= step > Some(Step::Verifying);
         }
@@ -90,11 +98,13 @@ fn record_exit(context: &mut StepContext, exited: Process, probe: &HealthProbe) 
 fn find_cause(context: &StepContext, exited: Process, probe: &HealthProbe) -> Cause {
     let manager = &probe.manager;
     let has_successor = !probe.is_down();
-    // Under PM2, only a daemon that has seen both processes can tell a request from a crash.
+    // Under PM2, the restart count alone does not distinguish a requested restart from a crash. It counts
+    // as proof only if this daemon has seen both the old process and its successor.
     let last_seen = context.memory.exits.last_seen_process;
     let has_seen_both = has_successor && last_seen.is_some_and(|it| it.is_same_process(&exited));
     match context.ledger.step() {
         Some(Step::Restarting) => Cause::Host,
+        // `Drained` is the step of an operator's drain, in which the operator may stop the database.
         Some(Step::Drained) => Cause::Operator,
         _ if manager.stopped_by_operator => Cause::Operator,
         _ if has_successor && manager.started_on_request => Cause::Operator,
@@ -103,7 +113,8 @@ fn find_cause(context: &StepContext, exited: Process, probe: &HealthProbe) -> Ca
     }
 }
 
-/// Has the exit recorded in the node's plan, if one is active.
+/// Reports to the cluster that the database exited without a confirmed save of its data, so that the
+/// node's plan records it. Does nothing outside an active plan.
 pub(super) fn report_unsaved(context: &mut StepContext, exit: UnsavedExit) {
     let applied = context.memory.applied.as_ref();
     if applied.is_some_and(|it| it.is_plan_active) {
@@ -111,8 +122,8 @@ pub(super) fn report_unsaved(context: &mut StepContext, exit: UnsavedExit) {
     }
 }
 
-/// Reports a restart after verification, once the database is healthy again. The soak starts over
-/// and may pass, so nothing else would show the restart to an operator.
+/// Reports a restart after verification, once the database is healthy again. The soak starts over and may
+/// still pass, so without this report an operator would never learn of the restart.
 pub(super) fn report_recovery(context: &mut StepContext) {
     let memory = &mut *context.memory;
     let Some(probe) = memory.probe.as_ref().filter(|it| it.database.healthy) else {
@@ -120,7 +131,7 @@ pub(super) fn report_recovery(context: &mut StepContext) {
     };
     let is_verified = context.ledger.step() > Some(Step::Verifying);
     if std::mem::take(&mut memory.exits.has_unreported_restart) && is_verified {
-        // The restart may have fallen between two healthy probes.
+        // Restart the soak's healthy period, because no probe may have seen the database down.
         if let HealthStreak::Good { since_ms, .. } = &mut memory.health {
             *since_ms = probe.at_ms;
         }
@@ -128,6 +139,7 @@ pub(super) fn report_recovery(context: &mut StepContext) {
         if let Some(cause) = &probe.manager.failure {
             detail += &format!("; {cause}");
         }
+        // `ActedIsolated` is the notice that writes free text to the journal.
         reports::report(context, Report::Noticed(Notice::ActedIsolated { detail }));
     }
 }
@@ -143,7 +155,9 @@ pub(super) fn verification_failure(
             "the database restarted unexpectedly {CRASHES_MAX} times during verification"
         ));
     }
-    // A process manager that delays its restarts, or has given up, does not reach that count.
+    // If the process manager delays its restarts or has given up, the crashes never reach `CRASHES_MAX`.
+    // Verification therefore also fails if the database is down once `health_grace` has passed since its
+    // first exit.
     let grace = work.intent.deadlines.health_grace;
     let since_exit_ms = probe
         .at_ms
@@ -160,7 +174,9 @@ fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) ->
     let probed_restarts = probed_restarts
         .filter(|restart| restart.at_ms > work.since_ms)
         .count();
-    // An earlier probe lacks the attempts to start the binary while its files were being prepared.
+    // A probe from before verification must not set `restart_count_baseline`. Its count lacks the
+    // manager's attempts to start the binary while the host was preparing the files, and those would
+    // count as crashes.
     if probe.at_ms < work.since_ms {
         return probed_restarts as u64;
     }

@@ -1,5 +1,5 @@
 //! Inputs to `advance`, the state machine that decides what a database host does next: replicated
-//! state, health probes, results of operations, and time.
+//! state, health probes, results of *effects* (operations on the host, such as a stop), and time.
 //!
 //! The driver, the daemon's loop around `advance`, may repeat an input that describes a state at
 //! any time. `EffectDone`, the rejections, `Repaired`, `DataLost` and `CrashChecked` are one-time events.
@@ -52,9 +52,9 @@ pub enum Input {
     Repaired {
         detail: String,
     },
-    /// An unplanned restart lost data that the database held only in memory.
+    /// An unplanned restart has lost data, such as what the database held only in memory.
     DataLost(LostData),
-    /// The data checks have compared the data after a crash.
+    /// The database has crashed, and the data checks have compared its records with those from before.
     CrashChecked(DataOutcome),
     /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
     /// a heartbeat from the current leader. Defaults to the daemon's start time. Sent about once
@@ -62,13 +62,14 @@ pub enum Input {
     Contact {
         at_ms: u64,
     },
-    /// What the load balancers have acknowledged, or `None` if that is not known of all of them.
+    /// The readiness that every load balancer has received, or `None` if some balancer's view is unknown.
     /// Sent about once per tick during an update.
     Balancers(Option<Acknowledgement>),
-    /// The waits that serve no purpose, because this host has no load balancer and makes its clients
-    /// wait. Sent with `Balancers`.
+    /// Which of the waits for load balancers the host may skip. They serve no purpose if it has no
+    /// balancer, and its firewall makes clients wait during the restart. Sent with `Balancers`.
     SkippedWaits(BTreeSet<BalancerWait>),
-    /// The database's statement counters, from a request that began at `at_ms`.
+    /// How many SQL statements the database has run and failed, or why those counters could not be read.
+    /// The request began at `at_ms`.
     Statements {
         at_ms: u64,
         reading: Result<Counters, Unread>,
@@ -92,7 +93,8 @@ pub struct AppliedState {
     /// Whether the intent's plan is active.
     #[serde(rename = "live")]
     pub is_plan_active: bool,
-    /// The intent's plan cannot be rolled back. A staging intent does not carry this.
+    /// The intent's plan cannot be rolled back. Staging needs this field, because its intent does not say
+    /// so.
     #[serde(default)]
     pub is_plan_irreversible: bool,
     /// Accepted permits for work whose result has not been reported yet.
@@ -101,7 +103,7 @@ pub struct AppliedState {
     /// The result that the log has recorded for the newest generation.
     #[serde(rename = "answered")]
     pub result: Option<ReportedResult>,
-    /// The sequence number of the newest applied report.
+    /// The sequence number of this host's newest report that the cluster has applied.
     pub sequence: u64,
     /// The node's losses that no operator has acknowledged.
     #[serde(default)]
@@ -112,12 +114,14 @@ pub struct AppliedState {
     /// The node is observe-only: the agent does nothing to its database except keep it running.
     #[serde(rename = "watched")]
     pub observe_only: bool,
-    /// In a hard fork, another node is not verified yet, so this one must stay out of rotation.
+    /// The plan is a hard fork, in which old and new versions must not serve together, and another node
+    /// is not verified yet. This node must therefore stay out of rotation.
     #[serde(rename = "others_behind")]
     pub others_unverified: bool,
-    /// The duration of an operator's drain has elapsed.
+    /// An operator has drained this node for a limited time, and that time has elapsed.
     pub drain_over: bool,
-    /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
+    /// Whether the other nodes are unhealthy too, which suggests that a failure is not this node's own.
+    /// Set only while this node is being restarted.
     #[serde(default)]
     pub spread: Spread,
     /// For how long the plan watches the rate at which clients' statements fail.
@@ -130,16 +134,18 @@ pub struct AppliedState {
 pub struct HealthProbe {
     /// When the probe started, on the boot-time clock.
     pub at_ms: u64,
-    /// How long the probe queried the process manager before it asked the database. Zero unless the
-    /// process that it found, or its absence, still held after the response.
+    /// How long the probe queried the process manager before it asked the database. This time does not
+    /// count toward the probe's age. It is zero if the process may have changed before the database
+    /// responded.
     #[serde(default)]
     pub inspected_ms: u64,
     /// How long the probe waited for the database's response, up to its timeout.
     #[serde(default)]
     pub waited_ms: u64,
     pub database: Database,
-    /// The database reports itself healthy, whether or not its process was found. Readiness follows
-    /// this field, so it is also set with `is_access_refused`.
+    /// The database reports itself healthy, whether or not its process was found. The node's readiness
+    /// follows this field. It is also true if `is_access_refused` is, so that the daemon's own login
+    /// problem does not take a serving node out of rotation.
     #[serde(default)]
     #[serde(rename = "answers")]
     pub reports_healthy: bool,
@@ -147,7 +153,7 @@ pub struct HealthProbe {
     #[serde(default)]
     pub has_response: bool,
     /// The database responded, but the daemon's login or trust settings kept the probe from reading
-    /// its health. `detail` names the file.
+    /// its health. `detail` names the file to correct.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_access_refused: bool,
     /// Why the process could not be inspected or does not match the configuration. If set, only
@@ -178,25 +184,28 @@ pub struct ManagerStatus {
     /// An operator stopped the database through the manager, so the agent must not start it.
     #[serde(rename = "is_held")]
     pub stopped_by_operator: bool,
-    /// The manager shows that this stop was requested. Under some restart settings, a database that
-    /// has exited cleanly also has `stopped_by_operator` set.
+    /// The manager shows that a stop was actually requested. `stopped_by_operator` alone does not prove
+    /// that: under some restart settings, it is also set after the database has exited cleanly on its
+    /// own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_stop_requested: bool,
     /// The manager is known to have started the process on request or at boot, and not after a crash.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub started_on_request: bool,
-    /// No process runs, and the binary's execute permission was removed to delay its start. The
-    /// executor sets this for its own advice, so traces omit it.
+    /// No process runs, and the host has removed the binary's execute permission so that the manager
+    /// cannot start it yet. Only the executor reads this field, to word its advice, so it is not
+    /// serialized.
     #[serde(skip)]
     pub is_start_locked: bool,
     /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
     /// the operator passes `--allow-drift`.
     pub drift: Option<String>,
-    /// Explains that the manager would not start the managed file. No flag overrides this.
+    /// Set if the manager would start another program than the file that aegis-updates replaces, with an
+    /// explanation. It blocks an update, and no flag overrides that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub other_program: Option<String>,
-    /// Why the manager could not be queried. It then cannot restart the database either, so no flag
-    /// overrides this.
+    /// Why the manager could not be queried. The host then cannot restart the database through it either,
+    /// so this blocks a plan, and no flag overrides that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub query_error: Option<String>,
     /// Configuration changes that take effect at the next planned start.
@@ -205,8 +214,8 @@ pub struct ManagerStatus {
     /// The systemd unit, if it has changed on disk since systemd loaded it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unit_to_reload: Option<String>,
-    /// Describes the changed settings with which the current work starts the database. They may be
-    /// the cause of a failure, so the release is then not quarantined.
+    /// Describes the changed settings with which the current update starts the database. They may be the
+    /// cause of a failure, so the cluster then does not quarantine (block) the release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub changed_settings: Option<String>,
     /// A problem that needs an operator's attention, even if the database is healthy.
@@ -253,10 +262,11 @@ pub enum EffectOutput {
         process: Process,
         digest: Digest,
     },
-    /// `Effect::AskPeers`: maps every other healthy database to its `last_seen` time for this node,
-    /// on that peer's clock, or to `None` if it does not list this node. Empty if no peer is
-    /// healthy or the adapter has no peers to query.
+    /// `Effect::AskPeers`: maps every other healthy database to the time at which it last saw this node,
+    /// on that peer's clock, or to `None` if it does not list this node. Empty if no peer is healthy or
+    /// the adapter has no peers to query.
     Peers(BTreeMap<String, Option<u64>>),
+    /// `Effect::Data`: the result of a data check.
     Data(DataOutcome),
 }
 
@@ -265,15 +275,16 @@ pub enum EffectOutput {
 pub struct Failure {
     pub kind: FailureKind,
     pub detail: String,
-    /// The daemon, its helper, the process manager or the old process failed, which says nothing
-    /// about the release.
+    /// The fault is the host's own, and says nothing about the release: the daemon, its helper, the
+    /// process manager or the old process failed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_own: bool,
-    /// The data checks refuse to proceed without an operator's consent, or a required handover
-    /// failed.
+    /// The host declined to proceed: the data checks need an operator's consent, or the database could
+    /// not hand its leadership over to a peer as required.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_refusal: bool,
-    /// The refusal protects only what the running process holds in memory.
+    /// The refusal protects only data in the running process's memory, so it no longer applies once that
+    /// process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ends_with_process: bool,
     /// The options with which the data checks would proceed.

@@ -4,7 +4,7 @@
 //! The entry point is `advance`. It is pure: it uses no clock, disk, network, randomness or async
 //! runtime. The host crate's `driver` supplies its inputs and performs the actions that it returns,
 //! so tests and the dry run can run the same code against a model host. An operation on the host,
-//! such as a download or a stop, is an *effect*, and the driver's *executor* runs it.
+//! so tests and the dry run can run the same code against a simulated host. An operation on the host,
 //!
 //! ```text
 //! Input                                         Action
@@ -16,9 +16,9 @@
 //!                     Ledger (durable), Memory (volatile)
 //! ```
 //!
-//! The leader gives each node an *intent*, numbered by an increasing *generation*. The host works
-//! only on the newest generation, and ends that work by reporting an *answer*. Before each
-//! disruptive step it needs a *permit*, a short lease that the leader grants only if the safety
+//! The leader gives each node an *intent*, numbered by an increasing *generation*. The host carries out
+//! only the newest intent, its *work*, and ends that work by reporting its result, the *answer*. Before
+//! each disruptive step it needs a *permit*, a short lease that the leader grants only if the safety
 //! checks still pass. An update or a rollback runs these steps:
 //!
 //! ```text
@@ -36,10 +36,16 @@
 //!    +---- success, or a failure after the rename ----> Answered <----+
 //! ```
 //!
-//! Before the commit point, the host can abandon the work and return the node to rotation
-//! unchanged. After it, a failure is only reported, and undoing the update takes a rollback, which
-//! is a new generation. `Soaking` checks that the database stays healthy for a set time. Staging
-//! (downloading) the release is a separate, earlier generation that needs no permit.
+//! `Draining` takes the node out of rotation, `Flushing` has the database save its data, and `BackingUp`
+//! prepares the files for a rollback. `Swapping` renames the new binary into place. After the restart,
+//! `Verifying` waits for a healthy database, `Rejoining` returns the node to rotation, and `Soaking`
+//! checks that it stays healthy for a set time. Staging (downloading) the release is an earlier
+//! generation that needs no permit.
+//!
+//! The rename is the *commit point*. Before it, the host can *revert*: abandon the work and return the
+//! node to rotation unchanged. It also does so in *isolation*, when it has lost contact with the cluster.
+//! After the commit point, a failure is only reported, and undoing the update takes a rollback, which is
+//! a new generation.
 //!
 //! | Modules | Role |
 //! |---|---|
@@ -56,9 +62,9 @@
 //! | `runs` | The record of the database's processes, and the crash counts |
 //! | `requested_stop` | An operator's stop of the database during a plan |
 //! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
-//! | `exit_rollback` | The rollback that waits for the exit of a process whose memory holds data |
+//! | `exit_rollback` | A rollback that is postponed until the process exits, because a stop would lose its data |
 //! | `data_checks`, `data_loss` | Protection of client data |
-//! | `fence` | How long clients wait, and the last attempt without firewall rules |
+//! | `fence` | How long the firewall makes clients wait, and a rollback's last start without that firewall |
 //! | `statements` | Whether clients' statements fail more often on the release |
 
 use aegis_updates_model::base::now::Now;

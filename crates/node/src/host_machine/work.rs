@@ -3,8 +3,12 @@
 //!
 //! The steps are in `staging`, `drain`, `swap` and `verify`, and `failure` ends work that has failed.
 //! A step consists of parts (see `part`), each of which usually runs one effect, an operation on the
-//! host. The result with which the work ends is its *answer*. To *revert* is to return the node to
-//! rotation unchanged, which is possible until the new binary is renamed into place.
+//! host. The result that the host reports when the work ends is its *answer*. To *revert* is to return
+//! the node to rotation unchanged, which is possible until the new binary is renamed into place.
+//!
+//! The leader limits how many nodes are unavailable, and each node that it counts holds a *slot*. The
+//! host needs a *permit* from the leader before it drains the node, and another before it restarts the
+//! database.
 
 use aegis_updates_model::base::failure::Class;
 use aegis_updates_model::fleet::intent::{Goal, Intent, PermitKind};
@@ -39,6 +43,8 @@ pub(super) fn drive_work(context: &mut StepContext) -> Flow {
     }
 }
 
+/// Runs the function of the current `step`. If a failed rollback is due to make its last attempt, a start
+/// without the host's firewall rules, that attempt runs instead.
 fn drive_step(context: &mut StepContext, step: Step, work: &Work, probe: &HealthProbe) -> Flow {
     if let Some(flow) = fence::drive_last_attempt(context, work, step) {
         return flow;
@@ -73,7 +79,8 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
         Goal::Update { .. } | Goal::Drain if is_active => request_drain(context, work),
         // A database that is down may be rolled back even after its plan has ended.
         Goal::Rollback { .. } if is_active || probe.is_down() => request_drain(context, work),
-        // The plan has ended, but only a result frees the slot or lets the next plan take it over.
+        // The plan has ended, but the node still holds a slot. The leader frees that slot, or passes it
+        // to the next plan, only once the host reports a result, so report a failure.
         _ if holds_slot(context, probe) => {
             let detail = "the plan ended before this host began its work".to_owned();
             failure::fail(context, Step::Staging, Class::StagingFailed, detail)
@@ -85,16 +92,17 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
     }
 }
 
-/// Whether the leader still counts the node against its limit on unavailable nodes (a slot), because
-/// of an earlier plan.
+/// Whether the node still holds a slot from an earlier plan. It does if its data failed the checks after
+/// a restart (`missing_data`), and in the two cases that the next functions describe.
 fn holds_slot(context: &StepContext, probe: &HealthProbe) -> bool {
     context.ledger.data.missing_data.is_some()
         || is_still_assigned_staging(context)
         || serves_with_open_permit(context, probe)
 }
 
-/// Whether the node is back in rotation while the restart permit of superseded work is still open.
-/// The leader cannot revert such a node.
+/// Whether the node is healthy and in rotation, while the cluster still awaits the result of an earlier
+/// restart permit. The leader must assume that the restart has begun, so it cannot free the slot by a
+/// revert.
 fn serves_with_open_permit(context: &StepContext, probe: &HealthProbe) -> bool {
     let applied = context.memory.applied.iter();
     let mut permits = applied.flat_map(|it| &it.open_permits);
@@ -104,8 +112,8 @@ fn serves_with_open_permit(context: &StepContext, probe: &HealthProbe) -> bool {
         && permits.any(|permit| permit.kind == PermitKind::Restart)
 }
 
-/// Whether the cluster still assigns staging work. A plan that ends withdraws that work, except from
-/// a node that holds a slot.
+/// Whether the node's newest intent is still to stage a release. When a plan ends, the cluster withdraws
+/// that intent unless the node holds a slot, so an intent that remains implies a slot.
 fn is_still_assigned_staging(context: &StepContext) -> bool {
     let intent = context
         .memory
@@ -129,11 +137,13 @@ fn request_drain(context: &mut StepContext, work: &Work) -> Flow {
     if let Some((class, detail)) = find_obstacle(context, work, &probe) {
         return failure::fail(context, Step::Draining, class, detail);
     }
+    // Refuse a binary that is too old to run in the database's replication group.
     if let Some(target) = work.intent.goal.target_binary()
         && let Some(flow) = fallback::refuse_old_version(context, work, Step::Draining, target)
     {
         return flow;
     }
+    // Copying binaries is slow, so an update does it while the node still serves.
     if !work.is_rollback()
         && let Some(flow) = drain::prepare_files(context, work, &probe)
     {
@@ -145,6 +155,7 @@ fn request_drain(context: &mut StepContext, work: &Work) -> Flow {
             enter(context, Step::Draining)
         }
         PermitStatus::Waiting => Flow::Wait,
+        // No permit arrived in time, so give the grant, and with it the slot, back to the leader.
         PermitStatus::Expired { reason } => {
             revert::revert_and_answer(context, IntentResult::GrantReturned { reason })
         }
@@ -158,13 +169,13 @@ fn find_obstacle(
     probe: &HealthProbe,
 ) -> Option<(Class, String)> {
     let goal = &work.intent.goal;
-    // The process manager would not start the installed file, because a link has moved since staging.
-    // That never blocks a plan's own rollback.
+    // The process manager would start another program than the installed file, for example because a
+    // symbolic link has changed since staging. This blocks only an update, and never a rollback.
     if let (Goal::Update { .. }, Some(detail)) = (goal, &probe.manager.other_program) {
         return Some((Class::DrainFailed, detail.clone()));
     }
-    // The daemon cannot read the database's health. It could not verify the next process either, so
-    // the node would not return to rotation.
+    // The node serves, but the daemon's own login or trust settings keep it from reading the database's
+    // health. It could not verify the next process either, so the node would not return to rotation.
     if *goal != Goal::Drain && probes::serves_unobserved(context, probe) {
         return Some((Class::DrainFailed, probe.describe()));
     }
@@ -178,7 +189,8 @@ fn find_obstacle(
     None
 }
 
-/// Moves the work to the start of `step` and reports it.
+/// Moves the work to the start of `step`, and reports that step to the cluster. `Restarting` also records
+/// the installation in the ledger, and `Verifying` resets what is known about the previous process.
 pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
     // Record the installation when the restart begins, and not only when the swap returns. The
     // swap's result may have been lost in a crash, or the binary may have been installed
@@ -197,7 +209,8 @@ pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
     });
     if step == Step::Verifying {
         context.memory.begin_verification();
-        // An earlier crash loop would mark the new process unhealthy for a minute, while clients wait.
+        // Forget the previous process's crashes. They would count as a crash loop, and mark the new
+        // process unhealthy for a minute while clients wait.
         context.memory.restarts.clear();
         context.request_probe();
     }
@@ -235,8 +248,9 @@ pub(super) fn handle_work_result(
     }
 }
 
-/// Whether the effect's success completes a part. The ledger tracks the data checks separately, except
-/// for the rehearsal, which is a part of staging.
+/// Whether the effect's success completes the current part. A data check (`Effect::Data`) does not,
+/// because the ledger tracks its progress separately. The exception is the rehearsal, which is a part of
+/// staging.
 const fn completes_part(effect: &Effect) -> bool {
     match effect {
         Effect::Data(data_effect) => matches!(data_effect, DataEffect::Rehearse(_)),
@@ -244,7 +258,8 @@ const fn completes_part(effect: &Effect) -> bool {
     }
 }
 
-/// Completes the current part. If a start launched the wrong binary, it fails without a retry.
+/// Completes the current part. If a start launched the wrong binary, the part fails instead, without a
+/// retry.
 fn complete_part(context: &mut StepContext, effect: &Effect, output: &EffectOutput) {
     if let Effect::Start {
         digest: expected_digest,
@@ -262,6 +277,8 @@ fn complete_part(context: &mut StepContext, effect: &Effect, output: &EffectOutp
         });
         return;
     }
+    // `steps_aside` marks a rollback's last attempt, the start without firewall rules. Its process gets a
+    // new verification.
     if let Effect::Start {
         steps_aside: true, ..
     } = effect
@@ -271,7 +288,9 @@ fn complete_part(context: &mut StepContext, effect: &Effect, output: &EffectOutp
     context.next_part();
 }
 
-/// Records the target as the last good binary and reports success.
+/// Records the target as the last good binary, to which a later recovery returns, and reports success.
+/// `rejoin` states how the node's return to its peers was confirmed. `SelfCheck` means by its own health
+/// only.
 pub(super) fn succeed(context: &mut StepContext, work: &Work) -> Flow {
     let rejoin = work.peers.rejoin.unwrap_or(Rejoin::SelfCheck);
     context.ledger.binaries.last_good = work.intent.goal.target_binary().cloned();
@@ -291,7 +310,8 @@ pub(super) fn answer_if_satisfied(
     intent: &Intent,
     probe: &HealthProbe,
 ) -> Option<IntentResult> {
-    // Only a restart can bring missing data back.
+    // The last restart left data missing. Only another restart can restore it, even if the target is
+    // running.
     if context.ledger.data.missing_data.is_some() {
         return None;
     }
@@ -305,6 +325,7 @@ pub(super) fn answer_if_satisfied(
         Goal::Rollback { target, .. } if serves(target) => Some(IntentResult::RolledBack {
             rejoin: Rejoin::SelfCheck,
         }),
+        // The rollback was ordered because the database was unhealthy, and it has recovered meanwhile.
         Goal::Rollback {
             is_unhealthy: true, ..
         } if probe.database.healthy => Some(IntentResult::Recovered),

@@ -1,16 +1,18 @@
 //! During an update, puts the new release into a binary file that several nodes share, before that
 //! release first starts on the live data.
 //!
-//! The node itself runs a private copy, but an operator's PM2 ecosystem file can still start the
-//! shared file. A release may rewrite the data as soon as it starts, so from then on that file must
-//! not be older. There are two steps:
+//! Several nodes on one machine may have been started from the same binary, the *shared file*. To be
+//! updated one at a time, each node *moves* to a private copy of it. An operator's PM2 configuration can
+//! still start the shared file, however. A new release may rewrite the data as soon as it starts, so from
+//! then on the shared file must not be older than that release. The replacement has two steps:
 //!
-//! - `prepare_shared` runs while the node still serves. It waits until every node has *moved* to
-//!   its private copy, and writes the release beside the shared file.
+//! - `prepare_shared` runs while the node still serves. It waits until every node has moved, and writes
+//!   the release beside the shared file.
 //! - `raise_shared` runs just before the start, and renames that file into place.
 //!
-//! A failure never keeps the database down. The *pass* that the parent module runs every second
-//! (`run_pass`) repeats the replacement, and reports the failure.
+//! A failed replacement never keeps the database down. Every second, the parent module runs a *pass*
+//! (`run_pass`), which moves this node or replaces the file as needed, and reports a failure. `Follower`
+//! holds the state of those passes. The executor has one only if its node shares a binary.
 
 use std::path::Path;
 use std::time::Duration;
@@ -25,7 +27,7 @@ use crate::executor::{Executor, SHARED_POLL_INTERVAL};
 use crate::helper::Job;
 use crate::shared_binary::replace::{Part, Replacement, temporary_path};
 
-/// How long a node that still serves waits for the others to move, and for the new file.
+/// How long `prepare_shared` waits for the other nodes to move and for the release to be written.
 const PREPARE_WAIT: Duration = Duration::from_secs(15);
 /// How long a start waits for the replacement, which is normally only a rename.
 const REPLACE_WAIT: Duration = Duration::from_secs(10);
@@ -46,21 +48,23 @@ impl Executor {
         }
     }
 
-    /// Finds out what would be decided if the update started its target now, and writes the file if
-    /// that is a replacement. Returns `None` if this start does not concern the shared file, or if the
-    /// facts cannot be read.
+    /// Decides what would happen to the shared file if the update started its target now. If the file
+    /// would be replaced, writes the target beside it. Returns the decision, or `None` if the shared file
+    /// need not follow this start (as in a downgrade) or if the nodes' state cannot be read.
     async fn try_prepare(&self, follower: &Follower) -> Option<Decision> {
         let state = &mut *follower.state.lock().await;
         let latest = self.latest.borrow().clone();
         let node = &latest.ledger.as_ref()?.node;
         let target = latest.target()?;
-        // `expect_start` records the start, which has not happened yet, so it only gets copies here.
+        // `expect_start` records a start in this node's report to the other daemons (`own`). The start
+        // has not happened yet, so this function calls it only on clones of that report.
         let concerns_file = state.own.clone().expect_start(target);
         if !concerns_file {
             return None;
         }
-        // The pass moves this node.
+        // Move this node to its private copy, if it has not moved yet.
         self.run_pass(follower, state).await.ok()?;
+        // The survey holds the report of each node that shares the file.
         let mut survey = self.survey(follower, state, node, &latest).await.ok()??;
         let (_, own_report) = survey.sharers.iter_mut().find(|(name, _)| name == node)?;
         own_report.as_mut()?.expect_start(target);
@@ -72,14 +76,15 @@ impl Executor {
             let prepared = self
                 .replace_shared(&follower.path, &survey, target.digest, Part::Prepare)
                 .await;
-            // After a failure, the replacement itself writes the file, and reports a second failure.
+            // An error is ignored here. `raise_shared` then writes the file itself, and a failure of that
+            // attempt is reported.
             state.prepared = Some((target.digest, prepared.unwrap_or_default()));
         }
         Some(decision)
     }
 
-    /// Records that this node is about to run `digest`, and replaces the shared file if that makes it
-    /// outdated. Runs before anything can start that binary on the live data.
+    /// Records that this node is about to run the binary `digest`, and replaces the shared file if it is
+    /// older than that binary. Runs before anything can start that binary on the live data.
     pub(in crate::executor) async fn raise_shared(&self, digest: Digest) {
         let planned = self.latest.borrow().target().cloned();
         let version = match planned {
@@ -92,11 +97,12 @@ impl Executor {
         let target = Binary { version, digest };
         let replace = async {
             let state = &mut *follower.state.lock().await;
-            // The first pass loads the history, which would overwrite what `expect_start` records.
+            // A daemon's first pass loads the stored history of this node's binaries. Run that pass now,
+            // because later it would overwrite what `expect_start` records.
             if state.stored.is_none() {
                 self.run_pass(follower, state).await?;
             }
-            // The start cannot wait for the retry delay of an earlier failure.
+            // Forget an earlier failure, because the pass would otherwise wait for its retry delay.
             state.failure = None;
             match state.own.expect_start(&target) {
                 true => self.run_pass(follower, state).await,
@@ -111,8 +117,8 @@ impl Executor {
             );
         }
     }
-    /// Deletes the file that was written beside the shared one for an update that was then
-    /// withdrawn. The first call also looks for one that an earlier daemon left behind.
+    /// Deletes the release that `prepare_shared` wrote beside the shared file at `path`, if the update
+    /// was withdrawn before its start. The first call also looks for such a file from an earlier daemon.
     pub(super) async fn discard_prepared(&self, path: &Path, state: &mut State, file: Digest) {
         let may_exist = state.prepared.take().is_some() || !state.has_checked_leftover;
         state.has_checked_leftover = true;

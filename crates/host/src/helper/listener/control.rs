@@ -2,27 +2,29 @@
 //! process that shuts clients out during a restart, stores the peers' replicated writes, and
 //! replays them later. Either process can restart at any time, and both use `Control`.
 //!
-//! The daemon *holds* the listener for a restart, and *releases* it when the replay may start. A
-//! hold's `Terms` say who is kept from the database. Once no client can write, the listener records
-//! a *fence*. If the daemon finds the same fence before and after a restart, nothing has written in
-//! between.
+//! The daemon *holds* the listener for a restart: the listener then stores the peers' writes in a *queue*
+//! on disk, and may not replay them. The daemon *releases* the hold when the replay may start. A hold's
+//! `Terms` say whom the listener's firewall *rules* keep from the database. Once no client can write, the
+//! listener records a *fence*, an ID for this period without writes. If the daemon finds the same fence
+//! before and after a restart, nothing has written in between.
 //!
 //! | File | Written by | Meaning |
 //! |---|---|---|
 //! | `lock` | listener | Locked while a listener runs |
 //! | `listener` | listener | Identifies the process, once its rules are in place |
 //! | `fence` | listener | Identifies the period in which nothing has written to the database |
-//! | `report.json`, `error` | listener | The outcome |
+//! | `report.json`, `error` | listener | What became of the stored writes, and the listener's fatal error |
 //! | Each `Flag` | listener | One fact about its state, which holds if the file exists |
 //! | `lease` | daemon | Touched every second. If it expires, the listener replays and exits |
 //! | `release` | daemon | The replay may start. Without it, the listener is held |
-//! | `standby` | daemon | The listener is wanted: it stays after the replay. Without it, it is dismissed |
+//! | `standby` | daemon | The listener stays after the replay, in case the database crashes. Without it, it exits |
 //! | `terms` | daemon | The hold's `Terms`, unless they are the default |
 //! | `terms-in-effect` | listener | The terms that its rules follow |
 //! | `given-up` | daemon | The restart makes no progress, so clients are refused |
 //!
-//! A listener outlives an upgrade of its daemon, so these files must keep their names and meanings.
-//! Files that describe a running process are not synced.
+//! A running listener outlives an upgrade of its daemon, so these files must keep their names and
+//! meanings. Files that describe a running process are not synced, because a power loss ends that process
+//! too.
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
@@ -49,30 +51,35 @@ pub(crate) struct Control {
 pub(super) struct Flag(&'static str);
 
 impl Flag {
-    /// Every replicated write is stored. If `lock` is free, the listener was killed.
+    /// The listener intercepts and stores every replicated write. If this flag is set while `lock` is
+    /// free, the listener was killed.
     pub(crate) const ACTIVE: Self = Self("active");
     /// Peers and clients reach the database.
     pub(crate) const OPEN: Self = Self("open");
-    /// Clients may be refused, so the daemon must connect from `FENCE_SOURCE`, which the rules
-    /// exempt.
+    /// The rules may shut out the IPv4 clients of the database. The daemon must then connect from
+    /// `FENCE_SOURCE`, a special loopback address that the rules let through.
     pub(crate) const MARKER: Self = Self("marker");
-    /// The same for `FENCE_SOURCE_V6`.
+    /// Like `MARKER`, for a database on IPv6. The daemon's address is then `FENCE_SOURCE_V6`.
     pub(crate) const MARKER_V6: Self = Self("marker.v6");
-    /// The fence reset a connection whose request the database may still be executing.
+    /// To raise the fence, the listener reset a connection whose request the database may still be
+    /// executing.
     pub(crate) const CUT: Self = Self("cut");
-    /// The hold has no fence, because a request could not be cut or clients are not shut out.
+    /// This hold gets no fence, so the daemon must not wait for one. For example, the listener could not
+    /// end a client's connection, or the terms let clients in.
     pub(crate) const UNFENCED: Self = Self("unfenced");
     /// Clients that were waiting have been refused.
     pub(crate) const REFUSED: Self = Self("refused");
-    /// The listener did not run for a while. This is part of the report.
+    /// The listener did not run for longer than a peer waits, so it may have missed writes. `report`
+    /// includes this flag.
     pub(crate) const PAUSED: Self = Self("paused");
 }
 
-/// Starts the name of a queue that was set aside for an operator. A Unix time follows.
+/// The name prefix of an *abandoned* queue, which is never replayed and is kept for an operator. A Unix
+/// time follows the prefix.
 const ABANDONED_PREFIX: &str = "undelivered-";
 
-/// Returns the file that exists while this host may refuse its database's clients. `directory` is
-/// that of the data checks.
+/// Returns the path of `Flag::MARKER`, the file that exists while this host may shut its database's
+/// clients out. `directory` is where the daemon keeps the state of its data checks.
 pub fn fence_marker(directory: &Path) -> PathBuf {
     Control::new(directory).directory.join(Flag::MARKER.0)
 }
@@ -88,12 +95,13 @@ impl Control {
         self.directory.join("queue")
     }
 
-    /// Returns the directory that keeps rejected and in-doubt statements for an operator.
+    /// Returns the directory of the statements that a replay skipped: the database rejected them, or it
+    /// is unknown whether it applied them (*in doubt*). They are kept for an operator.
     pub(crate) fn skipped_directory(&self) -> PathBuf {
         self.directory.join("skipped")
     }
 
-    /// Returns a new name for the queue's directory, under which no listener replays it.
+    /// Returns the path to which the queue's directory is renamed in order to abandon it.
     pub(super) fn abandoned_directory(&self) -> PathBuf {
         let name = format!("{ABANDONED_PREFIX}{}", unix_ms());
         self.directory.join(name)
@@ -121,7 +129,8 @@ impl Control {
         Ok(paths)
     }
 
-    /// Removes the `release` file, so that the listener stores writes and does not replay them.
+    /// Begins a hold, in which the listener stores writes and does not replay them. Renews the lease,
+    /// sets the terms that keep everyone from the database, and removes the `release` file.
     pub(crate) fn hold(&self) -> Result<(), DataError> {
         self.renew_lease()?;
         self.set_terms(&Terms::Everyone)?;
@@ -146,8 +155,9 @@ impl Control {
         self.read_terms("terms-in-effect")
     }
 
-    /// Unreadable terms count as `Nobody`, because they must neither keep clients out nor prove
-    /// that they were kept out.
+    /// Reads the terms in the link `name`. A missing link means the default, `Everyone`. Unreadable terms
+    /// count as `Nobody` (no rules): they must neither keep clients out nor prove that clients were kept
+    /// out.
     fn read_terms(&self, name: &str) -> Terms {
         match fs::read_link(self.directory.join(name)) {
             Ok(text) => serde_json::from_str(&text.to_string_lossy()).unwrap_or(Terms::Nobody),
@@ -170,8 +180,9 @@ impl Control {
             .map_err(io_context("write", &path))
     }
 
-    /// Sets whether the restart has stopped making progress, in which case the listener refuses
-    /// waiting clients. If this fails, they only wait for their whole time.
+    /// Sets whether the restart has stopped making progress, in which case the listener refuses waiting
+    /// clients. An error is ignored, because the listener refuses them anyway once the longest allowed
+    /// wait is over.
     pub(crate) fn set_given_up(&self, has_given_up: bool) {
         let _ = self.set_file("given-up", has_given_up && self.directory.exists());
     }
@@ -208,7 +219,7 @@ impl Control {
         self.touch("lease").map_err(failed)
     }
 
-    /// Returns a value that changes with each renewal.
+    /// Returns the time of the lease's last renewal, which the listener watches for changes.
     pub(super) fn last_renewal(&self) -> Option<SystemTime> {
         let lease = fs::metadata(self.directory.join("lease")).ok()?;
         lease.modified().ok()
@@ -237,7 +248,8 @@ impl Control {
         self.set_file(flag.0, is_set)
     }
 
-    /// Shows the daemon the address family of the database whose clients may be refused, if any.
+    /// Sets `MARKER` or `MARKER_V6`, by the address family of `database`. `None` clears both, and means
+    /// that no client is shut out.
     pub(super) fn set_marker(&self, database: Option<SocketAddr>) -> Result<(), Error> {
         self.set(Flag::MARKER, database.is_some_and(|it| it.is_ipv4()))?;
         self.set(Flag::MARKER_V6, database.is_some_and(|it| it.is_ipv6()))
@@ -261,8 +273,8 @@ impl Control {
         linked.map_err(io_context("create", &path))
     }
 
-    /// Returns the ID of the running listener, once its rules are in place. That listener would
-    /// store a write if the database were down.
+    /// Returns the ID of the running listener, once its rules are in place. From then on, the listener
+    /// stores any write that a peer sends while the database is down.
     pub(crate) fn listener_id(&self) -> Option<u64> {
         if !self.is_running() {
             return None;
@@ -274,14 +286,16 @@ impl Control {
         }
     }
 
-    /// Records a fence. The listener's process and `number` identify it, and `admitted` counts the
-    /// packets that the unit's stop command has sent through it.
+    /// Records a fence, which the listener's process and `number` identify.
+    ///
+    /// The stop command of the database's systemd unit may be let through the rules. `admitted` counts
+    /// the packets that it has sent, and is part of the record because that command may have written.
     pub(crate) fn raise_fence(&self, number: u64, admitted: u64) -> Result<(), Error> {
         let listener = ProcessIdentity::from_pid(std::process::id());
         let path = self.directory.join("fence");
         let mut text = serde_json::json!([listener, number]).to_string();
         text.extend((admitted > 0).then(|| format!("{}{admitted}", Fence::ADMITTED)));
-        // A partial file does not parse, so it is no fence.
+        // If the write fails, the daemon is told that there is no fence. A partial file does not parse.
         let written = fs::write(&path, text);
         written.or_else(|_| self.set(Flag::UNFENCED, true))
     }
@@ -301,7 +315,7 @@ impl Control {
         (listener.is_running() && self.is_running()).then_some(fence)
     }
 
-    /// Whether the fence cut a request that the database was not seen to finish.
+    /// Whether the database may still be executing a request whose connection the listener reset.
     pub(crate) fn has_running_request(&self) -> bool {
         !self.is_clear(Flag::CUT)
     }
@@ -330,7 +344,8 @@ impl Control {
         self.has(Flag::ACTIVE) && self.is_running()
     }
 
-    /// Whether the listener has done all that it can to keep writes from the database.
+    /// Whether the hold is fully in effect: the listener intercepts the peers' writes and, if this host
+    /// `refuses_clients`, has raised the fence or reported that it cannot.
     pub(crate) fn is_holding(&self, refuses_clients: bool) -> bool {
         self.terms_in_effect() == Terms::Everyone
             && self.is_intercepting_writes()
@@ -353,8 +368,9 @@ impl Control {
         fs::read_dir(self.queue_directory()).map_or(0, Iterator::count)
     }
 
-    /// Takes the listener's lock, or returns `None` if another listener holds it. Retries, because
-    /// `probe_lock` also takes the lock briefly.
+    /// Takes the listener's lock, and clears the `active` and `listener` files that a killed listener may
+    /// have left. Returns `None` if another listener holds the lock. Retries, because `probe_lock` also
+    /// takes the lock briefly.
     pub(crate) async fn lock(&self) -> Result<Option<File>, Error> {
         self.set_file("lock", true)?;
         let path = self.directory.join("lock");
@@ -370,8 +386,8 @@ impl Control {
         Ok(None)
     }
 
-    /// Reads what has become of the stored writes, including the losses that are recorded outside
-    /// `report.json`.
+    /// Reads what has become of the stored writes. Adds two facts that are kept outside `report.json`:
+    /// the count of `note_refusal`, and `Flag::PAUSED`.
     pub(crate) fn report(&self) -> Result<Report, DataError> {
         let report = json_file::read(&self.directory.join("report.json"));
         let mut report: Report = report.map_err(failed)?.unwrap_or_default();
@@ -381,8 +397,8 @@ impl Control {
         Ok(report)
     }
 
-    /// Counts a refused write when the report cannot be saved. The count is the length of the
-    /// sparse file `lock`, which can grow on a full disk.
+    /// Counts a peer's write that the listener could not store, if the report cannot be saved either. The
+    /// count is the length of the sparse file `lock`, which can grow on a full disk.
     pub(super) fn note_refusal(&self) {
         let lock = File::options()
             .write(true)

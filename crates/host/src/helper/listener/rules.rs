@@ -1,9 +1,18 @@
-//! The listener's nftables rules. During a restart, they divert the peers' connections to the
-//! listener, which stores their writes, and they shut clients out. `Mode` selects the rules, and
-//! `Table` builds their text.
+//! The nftables rules of the listener, the helper process that stands in for the database during a
+//! restart. The rules divert the connections of the database's peers to the listener, which stores their
+//! replicated writes, and they shut clients out. `Table` builds the rules for a `Mode`:
 //!
-//! A client waits if its SYN is dropped, because its kernel repeats the SYN. It has sent no request
-//! yet, so nothing remains if it gives up, and TLS makes no difference.
+//! | Mode | New connections of peers | Clients |
+//! |---|---|---|
+//! | `Off`, `Aside` | Reach the database (there are no rules) | Reach the database |
+//! | `Standby` | Are diverted only while the database's port is closed | Reach the database |
+//! | `Diverting` | Are diverted | Reach the database |
+//! | `Closing` | Are diverted | Cannot open a connection |
+//! | `Fenced` | Are diverted | Cannot send any packet |
+//!
+//! A client that is shut out is either refused with a TCP reset, or made to *wait*: the rules drop its
+//! SYN, which its kernel then repeats. A waiting client has sent no request yet, so it can give up
+//! safely, and the method also works with TLS.
 //!
 //! `tproxy` hands a connection over without changing its packets, so a firewall sees the database's
 //! own port. Only the SYN needs the rule. An open connection therefore stays with the process that
@@ -33,7 +42,7 @@ use tokio::time::{Instant, timeout};
 use super::{ListenerSettings, OWN_MARK};
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How deep in the hierarchy a unit's control group can be admitted.
+/// The greatest depth in the cgroup hierarchy at which `admit` can match a control group.
 const GROUP_LEVELS: u32 = 12;
 /// Matches the first packet of a connection.
 const SYN: &str = "tcp flags & (syn | ack) == syn";
@@ -46,7 +55,8 @@ pub(crate) struct Rules {
     shut_since: Option<Instant>,
     /// The installed rules make clients wait, instead of refusing them.
     is_waiting: bool,
-    /// The daemon has given up on the restart, so clients do not wait.
+    /// The daemon has reported that the restart makes no progress, so clients are refused instead of
+    /// waiting.
     pub has_given_up: bool,
     /// The input of `nft`.
     commands: ChildStdin,
@@ -79,9 +89,10 @@ pub(crate) async fn probe() -> Result<(), DataError> {
     run_tool(tool_command("nft").arg("--check").arg(commands.join("; "))).await
 }
 
-/// Adds the IPv6 source address with which the daemon passes the rules. It is marked as deprecated,
-/// so that the kernel avoids it as the source of other connections. It stays until a reboot,
-/// because open connections and this host's other nodes use it.
+/// Adds `FENCE_SOURCE_V6` to the loopback interface. The rules let packets from this address through, so
+/// the daemon connects from it to an IPv6 database. The address is marked as deprecated, so that the
+/// kernel avoids it as the source of other connections. It stays until a reboot, because open connections
+/// and this host's other nodes use it.
 pub(crate) async fn add_ipv6_source() -> Result<(), DataError> {
     let arguments = format!("address replace {FENCE_SOURCE_V6}/128 dev lo nodad preferred_lft 0");
     run_ip(&arguments).await
@@ -127,8 +138,10 @@ impl Rules {
         self.is_waiting
     }
 
-    /// Replaces the rules atomically, and returns once the new ones are in effect. Setting the same
-    /// mode again ends a wait that has lasted `CLIENT_WAIT`.
+    /// Atomically replaces the rules with those of `mode`, and returns once they are in effect.
+    ///
+    /// Clients wait for at most `CLIENT_WAIT`. A call after that time, even with the same mode, switches
+    /// to rules that refuse them.
     pub(crate) async fn set(&mut self, mode: Mode) -> Result<()> {
         let since = self.shut_since.unwrap_or_else(Instant::now);
         self.shut_since = mode.shuts_clients_out().then_some(since);
@@ -146,9 +159,10 @@ impl Rules {
         Ok(())
     }
 
-    /// Exempts the processes of a control group from the rules, by giving their packets `OWN_MARK`.
-    /// This lets a unit's stop command reach the database. nftables matches only a control group
-    /// that already exists, so a start command cannot be exempted.
+    /// Exempts the processes of a control group from the rules, so that the stop command of a systemd
+    /// unit can reach the database. Their packets get `OWN_MARK`, the packet mark that exempts the
+    /// listener's own connections. nftables matches only a control group that already exists, so a unit's
+    /// start command cannot be exempted.
     pub(crate) async fn admit(&mut self, group: &str) -> Result<()> {
         ensure!(!group.contains(['"', '\n']), "invalid control group");
         // `nft` resolves the path under /sys/fs/cgroup. A system with both cgroup versions has
@@ -249,8 +263,8 @@ impl Table {
         }
     }
 
-    /// Returns the commands that add the rules of `mode`. Each chain first accepts the daemon's and
-    /// the listener's own packets.
+    /// Returns the commands that add the rules of `mode`. Each chain first accepts the daemon's packets,
+    /// by their special source address (`fence_source`), and the listener's, by `OWN_MARK`.
     fn rules(&self, mode: Mode, clients_wait: bool) -> Vec<String> {
         let (database, destination) = (self.settings.database, self.destination());
         let (family, source) = (family(database.ip()), fence_source(database.ip()));
@@ -300,7 +314,8 @@ impl Table {
             Mode::Closing => format!("{SYN} goto refuse"),
             Mode::Fenced => "goto refuse".to_owned(),
         };
-        // Diverted connections pass. Only the listener's sockets are transparent.
+        // Let the diverted connections through. They are recognized by their transparent socket (one that
+        // accepts `tproxy` connections), which only the listener has.
         let diverted = (!self.targets.is_empty()).then(|| "socket transparent 1 accept".to_owned());
         let mut rules = Vec::from_iter(diverted);
         if clients_wait {

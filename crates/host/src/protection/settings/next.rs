@@ -1,5 +1,5 @@
-//! Finds the settings of the database's next start, and refuses the changes that a plan cannot
-//! make. A preview and a plan both use this.
+//! Finds the settings with which the database would next start, and refuses the changes that a plan
+//! cannot make safely. Both a plan and its preview use this module.
 //!
 //! The settings are the database's arguments and variables. An *edit* is the difference between the
 //! next settings and the current ones. An operator makes it in the daemon's configuration, in a
@@ -26,16 +26,16 @@ use crate::protection::launcher::Helper;
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct NextStart {
     pub source: Source,
-    /// How the rehearsal starts the database: with the next settings, or with the running ones if the
-    /// next cannot be determined.
+    /// How to start the database in the rehearsal, the test run on a copy of its data. This has the next
+    /// settings, or the running ones if the next cannot be determined.
     pub launch: Launch,
     /// The current settings, to which `edit` applies.
     pub before: LaunchSettings,
     pub edit: Edit,
     /// The edit as a phrase that completes "starts the database …". `None` if nothing changes.
     pub description: Option<String>,
-    /// The unit reads a file that the daemon's sandbox hides, so the daemon's regular check of the
-    /// unit cannot notice this edit.
+    /// The systemd unit has an environment file that the daemon's sandbox hides. The daemon's periodic
+    /// check of the unit therefore cannot notice this edit.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_unprobed: bool,
 }
@@ -49,8 +49,8 @@ pub(crate) enum Source {
     Configuration,
     /// The systemd unit of this name.
     Unit(String),
-    /// PM2's ecosystem file. The edit is the difference between what the file declared `earlier`,
-    /// and what it declares now.
+    /// PM2's ecosystem file. The edit is the difference between what the file declared when the host last
+    /// recorded it (`earlier`), and what it declares now (`current`).
     Ecosystem {
         app: App,
         path: PathBuf,
@@ -74,16 +74,20 @@ impl NextStart {
         }
     }
 
-    /// Describes a start by the built-in supervisor, with the configured `launch`. Unless
-    /// `must_compare` is set, the result has no edit.
+    /// Describes a start by the built-in supervisor, with the configured `launch`.
+    ///
+    /// Some databases overwrite their own arguments while they run, so a comparison with `running` could
+    /// find a false edit. The caller then clears `must_compare`, and the result has no edit.
     pub(super) fn configured(running: &Launch, mut launch: Launch, must_compare: bool) -> Self {
-        // Settings that name no user must not make a trial run as the daemon's.
+        // If the configuration names no user, keep the running database's. The rehearsal would otherwise
+        // run as the daemon's user.
         launch.owner = launch.owner.or_else(|| running.owner.clone());
         if !must_compare {
             return Self::new(Source::Configuration, &launch.clone(), launch);
         }
-        // A process that was started by hand has the variables of a login session. Their absence from
-        // the configuration is not an edit.
+        // A process that was started by hand also has the variables of a login session. Their absence
+        // from the configuration is not an edit, so compare only the database's own and the configured
+        // ones.
         let database_variables: BTreeMap<_, _> = running.database_variables().collect();
         let mut comparable = running.clone();
         comparable.environment.retain(|name, _| {
@@ -105,9 +109,10 @@ impl NextStart {
         })
     }
 
-    /// Whether the edit needs `--allow-drift`, although the daemon's regular check of the process
-    /// manager reports no change. That check sees neither an ecosystem file nor a file that the
-    /// sandbox hides.
+    /// Whether the edit is *drift* that only this module can find. Drift is a change outside
+    /// aegis-updates, which a plan applies only with `--allow-drift`. The daemon's periodic check of the
+    /// process manager finds other drift, but sees neither an ecosystem file nor a file that the sandbox
+    /// hides.
     pub(crate) fn is_drift(&self) -> bool {
         !self.edit.is_empty()
             && (self.is_unprobed || matches!(self.source, Source::Ecosystem { .. }))
@@ -128,6 +133,7 @@ impl NextStart {
         if start.needs_reload {
             notes.push(Note::NotLoaded(start.unit.clone()));
         }
+        // `Hidden` is the reason why the next settings cannot be determined.
         notes.extend(start.launch.clone().err().map(Note::Hidden));
         let launch = start.launch.unwrap_or_else(|_| running.clone());
         let mut next = Self::new(Source::Unit(start.unit), running, launch);
@@ -140,7 +146,8 @@ impl NextStart {
             .filter(|(name, _)| !name.ends_with("_DIRECTORY"))
             .map(|(_, value)| value.as_str());
         next.description = next.description.map(|text| mask_values(&text, values));
-        // A changed unit setting or input file is known only by its digest, so it can only be named.
+        // For the unit's other settings and the files that it reads, only digests are known. The
+        // description can therefore name what has changed, but not how.
         if !start.changed_inputs.is_empty() {
             let inputs = start.changed_inputs.join(" and ");
             next.description = Some(format!("with a changed {inputs}"));
@@ -155,6 +162,7 @@ impl NextStart {
             Ok(found) => found,
             Err(note) => (Source::Unknown, Edit::default(), vec![note]),
         };
+        // PM2 starts a wrapper, which may give the database other settings than those that PM2 shows.
         if !stored.is_direct {
             notes.push(Note::Hidden(Hidden::Wrapper));
         }
@@ -169,8 +177,8 @@ impl NextStart {
         (next, notes)
     }
 
-    /// Refuses an edit that would take the database away from its clients or its data: another port,
-    /// or another data directory. Aegis may get its first data directory.
+    /// Refuses an edit that would separate the database from its clients or its data: another port, or
+    /// another data directory. An Aegis node that has no data directory may be given one.
     pub(crate) async fn check(
         &self,
         running: &Launch,
@@ -198,8 +206,8 @@ impl NextStart {
         }
     }
 
-    /// Refuses a first data directory that already has files, or that the database's user cannot
-    /// write to.
+    /// Checks the directory for a node that had no data directory. Refuses one that already has files,
+    /// which the node would take for its data, or that the database's user cannot write to.
     async fn check_new_directory(&self, path: PathBuf, helper: &Helper) -> Result<(), Refusal> {
         let location = Location::bare(path.clone(), &self.launch);
         match helper.run(Job::InspectNewDirectory(location)).await? {

@@ -4,8 +4,8 @@
 //! that the running process does not have yet. A plan *stages* it before the restart: it records
 //! the edit and how to undo it, so that a rollback also works after a restart of the daemon.
 //!
-//! Under PM2, the settings are in an *ecosystem file*. The host finds an edit of it by comparing
-//! the file with a stored earlier version, the *baseline*.
+//! Under PM2, the settings are in an *ecosystem file*, the script that declares PM2's applications. The
+//! host finds an edit by comparing that file with a stored earlier version, the *baseline*.
 
 use aegis_updates_model::base::ids::PlanId;
 use aegis_updates_model::settings::Edit;
@@ -14,14 +14,16 @@ use serde::{Deserialize, Serialize};
 
 use super::next::{NextStart, Source};
 
+/// One plan's edit, its progress, and how to undo it.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Staged {
     pub(super) plan: PlanId,
-    /// The plan has `--allow-drift`, which permits the edit. Only the cluster's order to stage the
-    /// plan includes that option, so later steps read it here.
+    /// The plan has `--allow-drift`, which permits an edit that was made outside aegis-updates. The host
+    /// receives that option only at staging, so it is stored here for the later steps.
     pub(super) allows_drift: bool,
     /// The plan has restarted the database, so a further attempt is a retry.
     pub(super) was_tried: bool,
+    /// The edit, its description, and the settings to which it applies.
     pub(super) next: NextStart,
     /// Whether the edit is still to be applied, is applied, or is being undone.
     pub(super) phase: EditPhase,
@@ -30,7 +32,9 @@ pub(crate) struct Staged {
 }
 
 impl Staged {
-    /// Stages the edit in `next`. `replaced` is the previous record, possibly of an earlier plan.
+    /// Stages the edit in `next`. `replaced` is the previous record, possibly of an earlier plan. If that
+    /// record is still `Applied`, the database was restarted with its edit and never served afterwards,
+    /// so the new record takes over the duty to undo that edit.
     pub(super) fn new(
         plan: PlanId,
         allows_drift: bool,
@@ -55,9 +59,8 @@ impl Staged {
         staged
     }
 
-    /// Makes a rollback also undo the edit of an earlier `attempt`, after which the database never
-    /// served. The rollback would otherwise return to that attempt's settings, which may be what
-    /// made it fail.
+    /// Makes a rollback undo both this edit and that of the failed earlier `attempt`. The rollback would
+    /// otherwise return to that attempt's settings, which may be what made the attempt fail.
     fn inherit_undo(&mut self, attempt: &Self) {
         self.phase = attempt.phase.clone();
         self.undo = self.undo.clone().followed_by(attempt.undo.clone());
@@ -71,7 +74,8 @@ impl Staged {
             } = &attempt.next.source
         {
             baseline.clone_from(baseline_before_attempt);
-            // PM2 already has that attempt's edit, so a retry finds none. Messages must still name it.
+            // PM2 already has that attempt's edit, so a retry finds no difference to describe. Keep the
+            // earlier description, so that messages still tell the operator which settings changed.
             if self.next.description.is_none() {
                 self.next.description = attempt.next.description.clone();
             }

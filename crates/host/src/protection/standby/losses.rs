@@ -1,17 +1,23 @@
-//! Collects the possible losses of replicated writes. `data::replication` in the `node` crate decides what
-//! counts as one. Nothing here touches the database or the stored writes.
+//! Records when this node may have missed writes that its peers replicated to it.
 //!
-//! | Event | Effect on the record | Saved by |
-//! |---|---|---|
-//! | A sample shows that nothing received the peers' writes | A note and its loss are added | The step that took the sample |
-//! | The daemon was paused while no listener ran | The same | The next pass |
-//! | The listener has finished a replay | The notes and losses of its report are added | `collect_report`, if there is a loss |
-//! | New notes only describe an outage, and no node replicates | They are withdrawn | Nothing: they were not saved yet |
-//! | Every peer shared an outage | `reboots` withdraws its note and loss | The same pass |
-//! | No peer's SQL changed in an outage, or tables have gaps after it | `review` withdraws its loss, or gives it a count | The same pass |
-//! | A loss has reached the ledger | It is removed | `confirm_losses_reported` |
+//! While the database is down, a helper process (the *listener*) stores those writes, and replays them
+//! later. During a plan, `Standby` *watches* the node: in periodic *passes* it takes a *sample* of
+//! whether the database or a listener can receive writes. An *outage* is a period in which neither could.
 //!
-//! Each pass of `watch_replication` saves whatever is still unsaved.
+//! The *record* is the watch's stored state. Each event adds a *note*, a message for the operator, and
+//! possibly a *loss*, which waits in `unreported` until the host's ledger has it. `data::replication` in
+//! the `node` crate decides which notes are losses.
+//!
+//! | Event | Effect on the record |
+//! |---|---|
+//! | A sample shows an outage, or the daemon was paused while no listener ran | A note and its loss are added |
+//! | The listener has finished a replay | The notes and losses of its report are added |
+//! | New notes only describe an outage, and no node replicates | They are withdrawn |
+//! | Every peer was down during the outage too | The `reboots` module withdraws the note and the loss |
+//! | The *review* of an outage asks the peers what they wrote | The `review` module withdraws or counts the loss |
+//! | A loss has reached the ledger | It is removed |
+//!
+//! Each pass saves any unsaved change. Nothing here touches the database or the stored writes.
 
 use aegis_updates_host_os::tcp::StateFlags;
 use aegis_updates_host_os::{MutexExt as _, run_blocking, since_boot_ms, tcp, unix_ms};
@@ -27,6 +33,7 @@ use super::review::Review;
 use super::sources::is_unreplicated;
 use crate::helper::listener::ListenerSettings;
 
+/// The most notes that the record keeps. Further notes are only logged, but their losses are recorded.
 const NOTES_MAX: usize = 16;
 
 impl Standby {
@@ -36,7 +43,8 @@ impl Standby {
         *self.unanswered_ms.locked() = unanswered_ms;
     }
 
-    /// Notes that this daemon did not run for a while during a plan. A listener reports its own pause.
+    /// Notes that this daemon did not run for a while during a plan, so it may have missed an outage.
+    /// Does nothing while a listener runs, because the listener reports its own pauses.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn note_pause(&self) -> Result<(), DataError> {
         let is_listening = self.site.control().is_running();
@@ -47,7 +55,8 @@ impl Standby {
         Ok(())
     }
 
-    /// Notes that the release rejects statements, which a peer does not send again later.
+    /// Notes that more SQL statements fail on the new release than before. Some may be the peers'
+    /// replicated writes, which the peers do not send again later.
     pub(crate) async fn note_failing_statements(&self) -> Result<(), DataError> {
         let mut record = self.lock_record().await?;
         if record.listener_with_peers().is_some() {
@@ -58,7 +67,7 @@ impl Standby {
         record.save().await
     }
 
-    /// Forgets the losses that have reached the ledger.
+    /// Forgets the losses that have reached the ledger, and the outage that caused them.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn confirm_losses_reported(
         &self,
@@ -78,7 +87,8 @@ impl RecordGuard<'_> {
         (!listener.peers.is_empty()).then_some(listener)
     }
 
-    /// Takes a sample of a node that peers replicate to.
+    /// Takes a sample, and notes an outage or a hung database that it reveals. Does nothing unless the
+    /// node is watched and peers replicate to it.
     pub(crate) async fn observe(&mut self) {
         let Some(listener) = self.listener_with_peers() else {
             return;
@@ -105,16 +115,19 @@ impl RecordGuard<'_> {
         let last_sample = self.cache.sample_unix_ms.replace(now);
         let had_possible_loss = self.unreported.contains(&possible_loss());
         self.note_unless_unreplicated(Vec::from_iter(note)).await;
+        // A review can withdraw the loss only if this outage is its sole cause, so it must be new.
         if is_down && !had_possible_loss && self.unreported.contains(&possible_loss()) {
             self.open_review();
         }
+        // Likewise, keep the outage's time for `reboots` only if no other loss was waiting.
         if is_down && !had_loss && !self.unreported.is_empty() {
             let outage = last_sample.map(|last| Outage::found(now, last));
             self.outage = self.plan.zip(outage);
         }
     }
 
-    /// Records `notes`, unless they only describe an outage and no node replicates its writes.
+    /// Records `notes`. Withdraws them again if they only show that the node could not take writes, and
+    /// no node replicates its writes, because then none was missed.
     pub(super) async fn note_unless_unreplicated(&mut self, notes: Vec<Note>) {
         let is_outage = |it: &Note| {
             matches!(
@@ -125,7 +138,7 @@ impl RecordGuard<'_> {
         let may_withdraw = !notes.is_empty() && notes.iter().all(is_outage);
         let findings = self.findings();
         let loss_count = self.unreported.len();
-        // They are recorded first, so that they remain if the caller is cancelled.
+        // Record the notes before the `await`, so that they remain if the caller is cancelled there.
         self.note(notes);
         if may_withdraw && is_unreplicated(self.site).await {
             tracing::info!("no node replicates its writes, so none is missing");
@@ -134,7 +147,7 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Records each note and its loss. A loss without a count is recorded only once.
+    /// Records each note, and its loss unless the plan accepts the loss of replicated writes.
     pub(crate) fn note(&mut self, notes: impl IntoIterator<Item = Note>) {
         for note in notes {
             tracing::info!("{note}");
@@ -148,27 +161,31 @@ impl RecordGuard<'_> {
         }
     }
 
+    /// Adds the `loss` that `note` implies. If the cause is not an outage (`Note::Down`), neither
+    /// `reboots` nor `review` may withdraw the loss, because they can only show that an outage was
+    /// harmless.
     fn add_loss(&mut self, note: &Note, loss: LostData) {
         if *note != Note::Down {
             self.outage = None;
         }
         match note {
             Note::Down => {}
-            // The outage under review has killed the listener, and its loss is recorded already.
+            // The listener was killed in the outage that is under review, whose loss is already recorded.
             Note::Interrupted if self.review.is_some() => return,
-            // The peers' digests say nothing about another cause.
+            // The review cannot rule out this second cause, so close it and let the loss stand.
             _ if self.is_review_open() => self.review = Some(Review::Closed),
             _ => {}
         }
-        // They describe an earlier loss.
+        // `table_gaps` names the tables that an earlier loss affected, and does not describe this loss.
         self.standby.table_gaps.locked().0.clear();
+        // Losses with a count of writes add up. Equal losses without a count are recorded only once.
         if loss.records.is_some() || !self.unreported.contains(&loss) {
             self.unreported.push(loss);
         }
     }
 
-    /// Moves the report of a finished replay into the record. If the report cannot be cleared yet, the
-    /// next call adds only what is new.
+    /// Adds the listener's report of a finished replay to the record, and clears the report. If the
+    /// report cannot be cleared yet, the next call adds only what is new in it.
     pub(crate) async fn collect_report(&mut self) -> Result<(), DataError> {
         let control = self.site.control();
         let report = control.report()?;
@@ -181,9 +198,11 @@ impl RecordGuard<'_> {
             let notes = added.notes(&control.skipped_directory().to_string_lossy());
             self.note_unless_unreplicated(notes).await;
         }
-        // On a full disk, the losses are reported from memory. The report stays, in case of a crash.
+        // If the record cannot be saved, as on a full disk, the losses are reported from memory. The
+        // report's file then stays, so that a crash of the daemon does not erase them.
         let are_losses_saved = self.unreported.is_empty() || self.save().await.is_ok();
-        // The listener may have added to the report meanwhile, or loaded it for another replay.
+        // Clear the report only if the listener has neither added to it nor begun another replay
+        // meanwhile.
         if are_losses_saved && control.is_finished() && control.report() == Ok(report) {
             self.clear_report()?;
         }
@@ -197,8 +216,8 @@ impl RecordGuard<'_> {
     }
 }
 
-/// Returns `report` without the writes that `earlier` has counted. Its flags stay, because their events
-/// may have happened again.
+/// Returns `report` without the writes that `earlier` has counted. Its boolean fields are kept, because a
+/// flag that was already set does not show whether its event has happened again.
 fn added_since(earlier: &Report, report: &Report) -> Report {
     Report {
         replayed: report.replayed.saturating_sub(earlier.replayed),

@@ -1,8 +1,10 @@
 //! Defines `Carry`, the stored record with which a host keeps the database's secrets across a
-//! restart, and the queries on it. `transitions` changes it.
+//! restart, and the queries on it. The sibling module `transitions` changes it.
 //!
-//! Aegis normally forgets its secrets when it exits. The host *exports* them to a file before a
-//! stop, and *imports* them into the next process.
+//! Aegis keeps secrets in its *vault*, and normally forgets them when it exits. The host therefore
+//! *exports* them to a file before a stop, and *imports* them into the next process. Aegis writes the
+//! vault's files at each change even if it never reads them back, so their time shows when a secret
+//! changed.
 //!
 //! - The *holder* is the database process that has the secrets.
 //! - A *debt* is the work that a holder's exit leaves: an import, an inquiry, or both.
@@ -24,23 +26,23 @@ use crate::data::status::{LossCause, LostData};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Stored", into = "Stored")]
 pub enum Carry {
-    /// No process is known, and none has left anything behind.
+    /// No holder is known, and there is no debt.
     Vacant(Contents),
     /// The holder has all the secrets, and no import is due.
     Held(Contents, Holder),
-    /// A holder has exited, and the next process may lack its secrets. That process becomes the
-    /// holder before the debt is settled if its own secrets are exported, or if its import must
-    /// wait.
+    /// A holder has exited, and the next process may lack its secrets. There is usually no new holder
+    /// until the debt is settled. The next process becomes the holder earlier if the host exports that
+    /// process's own secrets, or has to postpone the import.
     Owed(Contents, Debt, Option<Holder>),
 }
 
 /// What must happen after a holder's exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Debt {
-    /// The export has all that the holder had.
+    /// The export has all of the holder's secrets, and must be imported.
     Import,
-    /// The holder had changes that are not in the export. They are lost unless the next process finds
-    /// them in the files.
+    /// No import is due, but the holder had changes that were not exported. They are lost unless the next
+    /// process reads them from the vault's files.
     Inquiry,
     /// There is an export to import, but the holder may have had newer changes.
     InquiryAndImport,
@@ -51,40 +53,46 @@ pub enum Debt {
 pub struct Contents {
     /// What the export file holds. Empty if there is none.
     pub(super) export: Export,
-    /// The holder had more than the export when it was last seen.
+    /// The holder had secrets that the export lacks, when the host last saw it.
     pub(super) is_export_partial: bool,
     /// The export was made as systemd stopped a holder, and is not imported yet.
     pub(super) is_from_stop: bool,
     /// The process into which an unfinished import has begun. Its secrets may come from that
     /// import, and not from a client.
     pub(super) import_target: Option<Run>,
-    /// The database's version and settings keep its secrets in its files.
+    /// With its version and settings, this database reads its secrets back from its files after a
+    /// restart.
     pub(super) keeps_secrets: bool,
     /// The models whose loss has not reached the ledger yet.
     pub(super) lost: BTreeSet<String>,
-    /// The inquiry concerns only changes after a complete export, and there may have been none.
+    /// The export was complete, so the inquiry concerns only the changes after it. There may have been
+    /// none.
     pub(super) doubts_only_recent_changes: bool,
-    /// Like `lost`, for the models that were exported and may lack only the changes since then.
+    /// The models that were exported, and may have lost only their changes since the export. As in
+    /// `lost`, the loss has not reached the ledger yet.
     pub(super) outdated: BTreeSet<String>,
 }
 
-/// The process whose exit loses the memory, as it was at the last export or import.
+/// The process whose exit would lose the secrets, as it was at the last export or import.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
+    /// Identifies the process, and has its start time.
     pub(super) run: Run,
     /// When this process had last written its vault's files, or `None` if it had stored no secret.
     pub(super) written_unix_ms: Option<u64>,
     /// The period in which clients were shut out, if any. While it lasts, no client can change a
     /// secret.
     pub(super) fence: Option<Fence>,
-    /// The models in which a process without a data directory was last seen to have records.
+    /// If the database has no data directory, the models in which it was last seen to have records. Its
+    /// exit loses those records too.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub(super) volatile: BTreeSet<String>,
     /// Whether clients were changing secrets, if the export was made as systemd stopped this
     /// process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) at_stop: Option<Activity>,
-    /// It is the holder only because its import must wait.
+    /// This process has not received the export. It became the holder only because the host had to
+    /// postpone the import.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) awaits_import: bool,
 }
@@ -189,16 +197,17 @@ impl Carry {
         }
     }
 
-    /// Whether the holder has written its vault since the last export or import, given when the
-    /// vault's files were last written.
+    /// Whether the holder has changed its secrets since the last export or import. `written_unix_ms` is
+    /// when the vault's files were last written. A write from before the holder's start is ignored,
+    /// because an earlier process made it.
     pub fn has_changed(&self, written_unix_ms: Option<u64>) -> bool {
         self.holder().is_some_and(|it| {
             written_unix_ms.filter(|at_ms| *at_ms >= it.run.started_unix_ms) != it.written_unix_ms
         })
     }
 
-    /// Whether the export has all of the holder's secrets: it was complete, and none has changed
-    /// since.
+    /// Whether an export exists and has all of the holder's secrets: it was complete, and none has
+    /// changed since. `memory` is the host's latest observation of the process and of the vault's files.
     pub fn is_export_current(&self, memory: MemoryState) -> bool {
         self.export().secrets > 0
             && !self.contents().is_export_partial

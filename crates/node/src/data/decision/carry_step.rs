@@ -7,6 +7,9 @@
 //! - The *holder* is the database process that has the secrets, and whose exit loses them.
 //! - The *carry* is the host's record of the holder, the export, and any import that is due.
 //! - A *plan* is an operation on the cluster, such as a rolling update or the drain of a node.
+//!
+//! Aegis writes its vault's files at each change, although it may never read them back. Their
+//! modification time therefore shows whether a process has changed its secrets.
 
 use aegis_updates_model::data::Carry;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
@@ -40,22 +43,25 @@ pub struct CarryFacts {
     pub plan: PlanActivity,
     /// A plan has left the node unhealthy.
     pub is_node_failing: bool,
-    /// The export was made as systemd stopped the database, and `plan` has been unknown since.
+    /// The export was made as systemd stopped the database, and the host has not learned the cluster's
+    /// state since, as after a reboot.
     pub is_export_from_stop: bool,
-    /// systemd has had the secrets exported for a stop, and that process has yet to exit.
+    /// systemd is stopping the database. The secrets are already exported, but the process has yet to
+    /// exit.
     pub is_stop_pending: bool,
     pub is_holder_running: bool,
     pub has_export_file: bool,
-    /// The holder is known to have written its vault since the carry last recorded it.
+    /// The holder is known to have changed a secret since the carry last recorded the time of the vault's
+    /// files.
     pub has_vault_changed: bool,
 }
 
 impl CarryFacts {
     /// Whether an export must stay on disk after its import.
     ///
-    /// It stays during a plan, and while a plan has left the node unhealthy, because the database
-    /// may then crash and need it again. It also stays until the host knows whether a plan is
-    /// active, unless it was made at a stop by systemd, which happens outside a plan.
+    /// During a plan, and while a plan has left the node unhealthy, the database may crash and need the
+    /// export again. If the host does not know yet whether a plan is active, it assumes so. The exception
+    /// is an export that was made at a stop by systemd, because such a stop happens outside a plan.
     pub const fn needs_export(&self) -> bool {
         match self.plan {
             PlanActivity::Unknown => !self.is_export_from_stop,
@@ -74,14 +80,14 @@ pub enum CarryStep {
     Recover,
     /// Once a process serves, import the export if that is due, and make that process the holder.
     Import,
-    /// Export again, so that a crash neither loses a new secret nor revives a revoked one. Clients that
-    /// bypass the load balancer can also write to a drained node.
+    /// Export again, so that a crash neither loses a new secret nor revives a revoked one. Even a drained
+    /// node needs this, because clients that bypass the load balancer can still change its secrets.
     RenewExport,
     /// Delete the export, so that secrets are on disk no longer than necessary.
     DropExport,
     /// Record the time of the vault's files, which shows after a crash that the holder had secrets.
     RecordVault,
-    /// Only record what the holder has.
+    /// No export or import is needed. Only update the carry's record of what the holder has.
     Watch,
 }
 
@@ -90,10 +96,12 @@ pub fn next_carry_step(carry: &Carry, facts: &CarryFacts) -> CarryStep {
     let has_holder_exited = carry.holder().is_some() && !facts.is_holder_running;
     // The carry is in doubt if an exited holder may have had secrets that the export lacks.
     let is_owed = carry.is_import_due() || carry.is_in_doubt();
+    // A drained node needs a current export even if it has none yet, because its host may reboot.
     let keeps_export = facts.plan == PlanActivity::DrainsNode
         || (facts.needs_export() && !carry.export().is_empty());
     if facts.is_stop_pending {
         CarryStep::Wait
+    // `losses` are those that the host has found and has not reported yet.
     } else if has_holder_exited || !carry.losses().is_empty() {
         CarryStep::Recover
     } else if is_owed || carry.holder().is_none() {

@@ -1,17 +1,19 @@
-//! Proposes an update or a plain restart, and lists the data that it would lose.
+//! Proposes how to start the database in an update or a plain restart, and lists the data that the start
+//! would lose. The caller permits it only with the operator's *consent* (`--accept-loss`) to each loss.
 //!
-//! The evidence comes from a *trial*, which runs the *target* (the binary to start) on a scratch copy
-//! of the data. A plan decides twice: in the *rehearsal* while the node serves, and after the drain.
+//! The evidence comes from a *trial*, which runs the *target* (the binary to start) on a scratch copy of
+//! the data. The host decides twice: in the *rehearsal* while the node serves, and after the drain.
+//!
+//! A *conversion* exports a *model* (a kind of data) in a form that an older binary reads. A downgrade
+//! may need one. A restart may also *undo* one: if a rollback converted data and then failed its checks,
+//! the host restores the unconverted files before the next start. The target may then need a new
+//! conversion.
 //!
 //! | Case, in order | Trial | Losses |
 //! |---|---|---|
-//! | `--skip-rehearsal`, and no conversion is at stake | No | Those that are already known |
-//! | After the drain, the rehearsal still applies | No | None |
-//! | Otherwise | Yes | What the target cannot read, and what is not saved |
-//!
-//! A *conversion* exports a *model* (a kind of data) in a form that an older binary reads. A downgrade
-//! may need one. So may a restart after a rollback that failed its checks: the host first restores the
-//! files from before that rollback, which undoes the rollback's conversions.
+//! | `--skip-rehearsal`, unless a conversion is undone without consent | No | Those of earlier attempts |
+//! | After the drain, if the rehearsal's result still applies | No | None |
+//! | Otherwise | Yes | What the target cannot read, and what is not saved to disk |
 
 use aegis_updates_model::data::{Consent, Loss, Objection, Start, does_not_start, merge};
 
@@ -22,6 +24,7 @@ use crate::data::evidence::{self, Evidence, Facts, Situation, Stop, lost_with_pr
 /// Returns the proposal, a refusal, or a request (`Stop::Ask`) for a trial or another fact. After a
 /// request, the host gathers the fact and calls this again.
 pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
+    // What earlier attempts at this restart have lost.
     let known_losses = merge(facts.situation.missing(), lost_in_last_attempt(facts));
     let rehearsal_applies = is_rehearsed(facts) && known_losses.is_empty() && !may_convert(facts);
     let missing_consent = consent_to_drop_conversion(facts);
@@ -31,8 +34,9 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     }
     match (evidence::gather(facts), missing_consent) {
         (Ok(evidence), _) => after_trial(facts, evidence, known_losses),
-        // The usual refusal advises `--skip-rehearsal`, which alone would be refused again. This one
-        // names the consent too. If a trial has seen a loss, `decide` advises neither.
+        // The trial could not run. `NotRehearsed` would advise `--skip-rehearsal`, which would be refused
+        // without the missing consent, so return a refusal that names both options. If another trial has
+        // already suggested a loss, the operator must not be advised to skip the rehearsal.
         (Err(Stop::Objection(Objection::NotRehearsed(why))), Some(consent))
             if !facts.has_seen_shortfall() =>
         {
@@ -54,18 +58,20 @@ fn after_trial(
         true => Conversions::ask_for(facts, &shortfall.unreadable)?,
         false => Conversions::default(),
     };
+    // Another attempt may finish an interrupted conversion, so refuse instead of proposing its loss.
     if let Some((model, why)) = conversions.interrupted.last().cloned() {
         return Err(Objection::NotConverted { model, why }.into());
     }
-    // A model can have both kinds of loss. Consent covers the whole model, so both are listed: a small
-    // loss must not hide a large one.
+    // Keep the losses that no conversion prevents. A model can have both unsaved and unreadable records.
+    // Consent covers the whole model, so both are listed: a small loss must not hide a large one.
     let found = conversions.remaining([shortfall.unsaved, shortfall.unreadable].concat());
-    // The trial has judged the known losses afresh, except in the `torn` models, whose files changed
-    // while they were copied for it.
+    // The trial's result replaces the known losses. The exception is the `torn` models: their files
+    // changed while they were copied, so the trial proves nothing about them.
     known_losses.retain(|loss| shortfall.torn.contains(&loss.model));
     let losses = merge(merge(found, known_losses), lost_in_last_attempt(facts));
     let start = Start {
         restores: conversions.proven.into_values().collect(),
+        // The models that are held in memory, and that the target still had in the trial.
         survivors: Some(survivors(facts, target)),
         findings: evidence.findings,
         ..Start::default()
@@ -73,14 +79,18 @@ fn after_trial(
     Ok(Proposal { losses, start })
 }
 
+/// Whether this start may need a conversion: it undoes an earlier one, or it is a downgrade of a database
+/// that has convertible models.
 fn may_convert(facts: &Facts) -> bool {
     facts.situation.undoes_conversion()
         || (facts.task.is_downgrade && !facts.layout.convertible.is_empty())
 }
 
-/// Returns the consent that is still missing for a start without a trial, if that start undoes a
-/// conversion. Only a trial can prove a new conversion, and without one the target may be unable to
-/// read the convertible models. The binary that wrote the unconverted files needs none.
+/// Returns the consent that the operator must still give to skip the trial, or `None` if none is missing.
+///
+/// A start that undoes a conversion needs a trial to test a new conversion. Without one, the target may
+/// be unable to read the convertible models, so the operator must accept their loss. No consent is needed
+/// if the target is `facts.writer`, the binary that wrote the unconverted files.
 fn consent_to_drop_conversion(facts: &Facts) -> Option<Consent> {
     if !facts.situation.undoes_conversion() || facts.task.target == facts.writer {
         return None;
@@ -94,8 +104,9 @@ fn consent_to_drop_conversion(facts: &Facts) -> Option<Consent> {
     .err()
 }
 
-/// Returns what the target lost when it last started on this node, if the task retries it. The
-/// rehearsal assumes that it would lose the same again, whatever a trial shows.
+/// If the rehearsal retries a target that has lost data on this node, returns that loss. The rehearsal
+/// assumes that the target would lose the same again, whatever a trial shows. `Fenced` means that clients
+/// have been shut out since before that failed attempt.
 fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
     match &facts.situation {
         Situation::Fenced { lost_by_target, .. } if facts.is_rehearsal() => lost_by_target.clone(),
@@ -103,8 +114,9 @@ fn lost_in_last_attempt(facts: &Facts) -> Vec<Loss> {
     }
 }
 
-/// Whether the target was rehearsed, and the stop would lose nothing from memory without consent. If
-/// it would, a new trial must show whether the target keeps those records.
+/// Whether the target was rehearsed, and the stop would lose no records from memory without consent.
+/// `survivors` are the models in memory that the target kept in the rehearsal. If another such model has
+/// records now, a new trial must show whether the target keeps them.
 fn is_rehearsed(facts: &Facts) -> bool {
     let Some(survivors) = facts.survivors() else {
         return false;

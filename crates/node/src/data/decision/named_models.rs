@@ -1,9 +1,10 @@
 //! Proposes `restart --restore-copy COPY --accept-loss MODEL`, with which an operator returns some
 //! *models* (kinds of data, such as `sql`) to their state in a saved copy of the data directory.
 //!
-//! `--accept-loss` has two roles here. It selects the models to restore, and it accepts the loss of
-//! their changes since the copy. Its name `other-files` (`OTHER_FILES`) selects the files of no known
-//! model, and also the models in `Layout::in_other_files`.
+//! `--accept-loss` has two roles here. It selects the models to restore, and it gives the operator's
+//! *consent* to lose their changes since the copy. The special value `other-files` (`OTHER_FILES`)
+//! selects the files of no known model, and also the models that `Layout::in_other_files` groups with
+//! them.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -26,15 +27,18 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     }
     let models = covered_restorable(facts);
     check_names(facts, &models)?;
-    // After the restart, the restored models are compared with this reading.
+    // A `Reading` holds record counts. After the restart, the restored models must match those of the
+    // copy.
     let expected = match facts.task.policy.skip_rehearsal {
         true => None,
         false => Some(ask_to_read_copy(facts, copy, &models)?),
     };
     let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
     let named = explicitly_named(facts, &models);
+    // `missing` is what an earlier, failed attempt at this restart has already lost.
     let losses = merge(named.iter().map(loss).collect(), facts.situation.missing());
     let start = Start {
+        // The models that are held in memory, and that the binary still had when it ran on the copy.
         survivors: expected.as_ref().map(|it| survivors(facts, it)),
         restores: vec![Restore::of_models(copy, models, expected)],
         ..Start::default()
@@ -49,8 +53,9 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
     if models.is_empty() {
         return Err(Objection::NothingToRestore { restorable }.into());
     }
-    // A name that restores nothing is not always a typo. The restart itself may need consent for what
-    // is only in memory, or for the writes that peers replicate while the node is down.
+    // An accepted name that restores nothing is not always a typo. The restart itself may need consent
+    // for what is only in memory, or for the writes that peers replicate while the node is down. The name
+    // of any model in the current or the last verified count is allowed too.
     for model in facts.task.policy.accept_loss.difference(models) {
         let mut readings = facts.counted().into_iter().chain(&facts.earlier);
         let is_known = model == REPLICATED_WRITES
@@ -65,7 +70,8 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
 }
 
 /// Asks for a trial in which the binary to start runs on a scratch copy of `copy`, and returns its record
-/// counts. Refuses the restore if that binary gets no record from a file of one of `models`.
+/// counts. Refuses the restore if the binary does not start, or if one of `models` has a file with
+/// content from which the binary reads no record.
 fn ask_to_read_copy(
     facts: &Facts,
     copy: &CopyId,
@@ -73,8 +79,8 @@ fn ask_to_read_copy(
 ) -> Result<Reading, Stop> {
     let reading = facts.ask_what_target_reads(&Files::Copy(copy.clone()))?;
     let reading = reading.map_err(does_not_start)?;
-    // A file that the node does not read today either is no reason to refuse. If the database cannot be
-    // counted now, its last verified count shows which files those are.
+    // A file from which the running database reads no record either is no reason to refuse. If the
+    // database cannot be counted now, its last verified count (`earlier`) shows which files those are.
     let current = facts.counted().or(facts.earlier.as_ref());
     let mut losses = current.unwrap_or(&Reading::default()).unread_by(reading);
     losses.retain(|loss| models.contains(&loss.model));
@@ -94,7 +100,8 @@ pub(super) fn covered_restorable(facts: &Facts) -> BTreeSet<String> {
 }
 
 /// Returns the `restored` models that `--accept-loss` lists by name. Only these are reported as losses,
-/// so that the report uses the operator's own words. The loss of `other-files` stands for the rest.
+/// so that the report uses the operator's own words. The models that `other-files` selects are reported
+/// together under that name.
 pub(super) fn explicitly_named(facts: &Facts, restored: &BTreeSet<String>) -> BTreeSet<String> {
     restored & &facts.task.policy.accept_loss
 }

@@ -1,9 +1,11 @@
-//! Defines `Proposal`, which `forward`, `rollback`, `named_models` and `whole_copy` each build for
-//! their kind of restart, and the helpers that they share. The parent module then permits the
-//! proposed start only if the operator has accepted all of its losses.
+//! Defines `Proposal`, a way to restart the database together with the data that it would lose. The
+//! sibling modules `forward`, `rollback`, `named_models` and `whole_copy` each build one for their kind
+//! of restart, with the helpers in this file. The parent module then permits the proposed start only if
+//! the operator has accepted all of its losses.
 //!
 //! The *target* is the binary to start. A *model* is a kind of data, such as `sql` or `vault`, and its
 //! *items* are its tables or collections. A `Reading` holds the record counts that one binary reported.
+//! The *live* process is the database that is running now.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +27,8 @@ pub(crate) fn keep_files(losses: Vec<Loss>) -> Proposal {
     Proposal { losses, start }
 }
 
-/// Returns a loss for each model that a restore would revert, without figures for what has changed.
+/// Returns a loss for each of `models`, which a restore would return to their state in a saved copy. Each
+/// loss states that the model has changed since the copy, but has no record counts.
 pub(crate) fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     let changes = Amount::Changes {
         now: None,
@@ -35,10 +38,11 @@ pub(crate) fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     Loss::of_each(models, &changes)
 }
 
-/// Returns the models in memory that a restart keeps after all.
+/// Returns the *survivors*: the models that are presumed lost at a restart, but that the target keeps.
 ///
-/// The models in `Layout::in_memory` are presumed to end with the process. `target` is what the target
-/// read when it ran on a scratch copy of the files. If it found a model there, that model survives.
+/// The models in `Layout::in_memory` are presumed to exist only in the live process. `target` holds the
+/// counts from a test run of the target on a scratch copy of the files. A model survives if the target
+/// found its records there, or if it is sealed in both processes.
 pub(crate) fn survivors(facts: &Facts, target: &Reading) -> BTreeSet<String> {
     let live = facts.counted();
     let mut models = facts.layout.in_memory.clone();
@@ -46,14 +50,15 @@ pub(crate) fn survivors(facts: &Facts, target: &Reading) -> BTreeSet<String> {
     models
 }
 
-/// Whether both processes find the model sealed: locked, and counted as empty until an operator
-/// unlocks it. The live process then shows no record that the target lacks.
+/// Whether both the live process and the target find the model *sealed*: locked, and counted as empty
+/// until an operator unlocks it. The restart then loses no record that the live process can read.
 fn stays_sealed(model: &str, live: Option<&Reading>, target: &Reading) -> bool {
     let is_sealed = |it: &Reading| it.sealed.contains(model) && !it.has_records(model);
     is_sealed(target) && live.is_some_and(is_sealed)
 }
 
-/// Whether the target has records of the model, with some in each item where the live process has any.
+/// Whether the target has records of the model, and at least one in every item that is not empty in the
+/// live process.
 fn keeps_every_item(model: &str, live: Option<&Reading>, target: &Reading) -> bool {
     let is_found = |item: &str| target.count(model, item).is_some_and(|count| count > 0);
     let mut live_items = live.and_then(|it| it.items(model)).into_iter().flatten();

@@ -1,8 +1,13 @@
 //! Decides whether a node may have missed writes that its peers replicated, and when to report it.
 //!
-//! Aegis sends each write three times and never again. The host's listener stores the writes that
-//! arrive while the database's port is closed, and its `Report` has the outcome. `Watch` finds the
-//! outages that no listener covered. `missed_writes` then decides whether such an outage was harmless.
+//! An Aegis peer tries three times to deliver a write, and then gives up for good. While the database is
+//! down, a helper process on its host (the *listener*) stores the writes, and replays them later.
+//!
+//! - `ActivePlan` describes how the current plan protects those writes.
+//! - `Watch` finds the outages in which neither the database nor a listener received writes. The
+//!   `missed_writes` module then decides whether such an outage was harmless.
+//! - `Report` holds what became of the writes that a listener stored.
+//! - `Note` is one finding for the operator, and `Note::loss` decides whether it counts as a loss.
 
 use aegis_updates_model::base::ids::{NodeName, PlanId};
 use aegis_updates_model::data::table_gaps::TableGaps;
@@ -19,10 +24,12 @@ use super::row_gaps::RowFinding;
 
 /// How long a peer waits for a response. After a longer pause, a write may be missing or repeated.
 pub const PAUSE_MAX_MS: u64 = 5_000;
-/// Each attempt waits 5 s for a response, so the last one begins after this long.
+/// When a peer begins its third and last attempt. Each attempt waits 5 s for a response.
 const LAST_ATTEMPT_MS: u64 = 10_000;
+/// When a peer's last attempt times out.
 const GIVES_UP_MS: u64 = 15_000;
-/// Time in which the daemon made no observation does not count as a stall beyond this.
+/// The most that the time between two samples adds to a *stall*, a period in which the database does not
+/// respond. If the daemon itself was paused for longer, the database may have responded meanwhile.
 const SAMPLE_GAP_MAX_MS: u64 = 2_000;
 
 const MAY_MISS: &str = "so replicated writes may be missing";
@@ -31,21 +38,23 @@ const MAY_MISS: &str = "so replicated writes may be missing";
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ActivePlan {
     pub id: PlanId,
+    /// The operator has accepted the loss of this node's replicated writes.
     pub accepts_loss: bool,
-    /// A reported loss would pause the plan, and a paused plan rolls no failed node back. The host
-    /// therefore keeps a possible loss until the plan has ended, paused or begun its rollback.
-    /// Meanwhile, its health samples show the loss.
+    /// The host delays reporting a possible loss until the plan has ended, paused or begun its rollback.
+    /// A report would pause the plan, and a paused plan does not roll a failed node back. Meanwhile, the
+    /// host's health samples show the loss.
     pub defers_reports: bool,
     /// The node's update, rollback or drain has been granted, and has not ended.
     pub is_node_in_progress: bool,
-    /// An operator stops and starts the database, and the host does not.
+    /// The plan is a drain: an operator stops and starts the database, and the host does not.
     pub is_drain: bool,
 }
 
 impl ActivePlan {
-    /// Returns `None` if the plan does not protect this node's replicated writes.
+    /// Returns `None` if the plan does not protect this node's replicated writes: it is neither a drain
+    /// nor a restart with data checks, or it restores a database backup on this node.
     pub fn of(plan: &Plan, node: &NodeName) -> Option<Self> {
-        // A drain has a policy only if it accepts a loss.
+        // `plan.data` holds the options of the data checks. A drain is protected even without them.
         let is_drain = plan.kind == Kind::Drain;
         let is_checked = plan.data.as_ref().is_some_and(|it| !it.rehearse_only);
         let mut policies = plan.rollback_data.iter().chain(&plan.data);
@@ -64,10 +73,12 @@ impl ActivePlan {
         })
     }
 
-    /// Whether the listener runs, given the last plan that stopped this database.
+    /// Whether a listener must run: this plan is working on the node, or has already restarted it.
+    /// `restarted_by` is the last plan that stopped this database.
     ///
-    /// The standby exists for a crash of what the plan has started. On another node, an operator may
-    /// be replacing the data with a peer's, and a replay would apply those writes twice.
+    /// After the restart, the listener stays in case the new process crashes. A node that the plan has
+    /// not touched gets none. An operator may be replacing its data with a peer's, and a replay would
+    /// then apply the stored writes twice.
     pub fn needs_listener(self, restarted_by: Option<PlanId>) -> bool {
         self.is_node_in_progress || restarted_by == Some(self.id)
     }
@@ -92,12 +103,13 @@ pub struct Receivers {
     pub listener: Option<u64>,
 }
 
-/// Follows a node through a plan. It is stored, so it also finds a restart that no daemon saw.
+/// Compares successive samples of a node during a plan. It is stored, so it also finds a restart of the
+/// database that happened while no daemon ran.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Watch {
     last: Option<Receivers>,
-    /// The current outage has been returned already.
+    /// `observe` has already returned a note for the current outage or stall.
     is_noted: bool,
     /// The time of the last sample, and how long the database had not responded by then.
     #[serde(skip)]
@@ -110,7 +122,10 @@ impl Watch {
         self.last.is_some_and(|it| it.database.is_none())
     }
 
-    /// Returns a note, once per outage, if peers may have given up a write since the last sample.
+    /// Returns a note, once per outage, if a peer may have given up on a write since the last sample:
+    ///
+    /// - `Down`, if neither one database process nor one listener was there for the whole interval.
+    /// - `Hung`, if the database has left probes unanswered for so long that a peer has no attempt left.
     pub fn observe(&mut self, sample: Sample) -> Option<Note> {
         let now = sample.receivers;
         let last = self.last.replace(now).unwrap_or(now);
@@ -122,7 +137,9 @@ impl Watch {
         let is_direct = stayed_open && !sample.is_diverted;
         let unanswered_ms = sample.unanswered_ms.filter(|_| is_direct);
         self.stall = unanswered_ms.map(|waited_ms| (sample.at_ms, stalled_ms.unwrap_or(waited_ms)));
-        // An exit or a fence cuts the waiting attempt off, so the peer needs another one.
+        // While peers reach the same process directly, even their last attempt can still succeed. If the
+        // process has exited or the listener has taken over, the waiting attempt was cut off. The write
+        // is then lost unless the peer has another attempt left.
         let limit_ms = if is_direct {
             GIVES_UP_MS
         } else {
@@ -146,7 +163,8 @@ pub struct Report {
     pub rejected: u64,
     /// Writes that were sent without a response, and may or may not have been applied.
     pub in_doubt: u64,
-    /// Requests that were refused because the store was full. Peers send each write up to three times.
+    /// Requests that the listener refused because its store was full. Peers try each write up to three
+    /// times, so this is not a count of writes.
     pub dropped: u64,
     /// A listener ended before it had delivered its writes.
     pub interrupted: bool,
@@ -157,7 +175,9 @@ pub struct Report {
 }
 
 impl Report {
-    /// Statements can contain stored values, so the notes name the `skipped` directory instead.
+    /// Returns a note for each event in the report. `skipped` is the directory that keeps the rejected
+    /// and in-doubt statements. The notes name it instead of quoting statements, which can contain
+    /// private data.
     pub fn notes(&self, skipped: &str) -> Vec<Note> {
         let notes = [
             (self.replayed > 0).then_some(Note::Replayed(self.replayed)),
@@ -191,28 +211,33 @@ pub enum Note {
     Reordered,
     #[error("the host, or aegis-updates on it, did not run for over 5s, {MAY_MISS}")]
     Paused,
-    /// It is unknown from which address this peer connects, so its writes may have waited as a client's do.
+    /// The address from which this peer connects is unknown. The firewall rules may therefore have shut
+    /// the peer out like a client, instead of diverting it to the listener.
     #[error("the address from which peer {0} connects is unknown, {MAY_MISS} or out of order")]
     Unmeasured(String),
     #[error("the database was down without a write listener, {MAY_MISS}")]
     Down,
+    /// The host removed its firewall rules for a last attempt to start the database.
     #[error("the database was started without a write listener, {MAY_MISS} or out of order")]
     SteppedAside,
-    /// Aegis does not count a peer's statements separately.
+    /// More statements fail on the new release. Aegis does not count the peers' statements separately, so
+    /// replicated writes may be among them.
     #[error("the failing statements can include those of peers, {MAY_MISS}")]
     StatementsFailed,
     #[error(
         "the restart stalled or took over {CLIENT_WAIT}, so any direct clients were refused for part of it"
     )]
     ClientsRefused,
-    /// No client was refused.
+    /// Clients had to wait during the restart, but none was refused.
     #[error("clients were held for at most {seconds} s")]
     ClientsHeld { seconds: u64 },
     #[error("the database did not respond for {}s, {MAY_MISS}", .for_ms / 1000)]
     Hung { for_ms: u64 },
+    /// The result of comparing this node's row counts with its peers'.
     #[error("{0}")]
     Rows(RowFinding),
-    /// The caller records the loss, in place of the outage's possible one.
+    /// These tables differ from the peers' after an outage. `loss` returns nothing for this note, because
+    /// the caller replaces the outage's possible loss with a definite one.
     #[error("after the outage, {0}")]
     Gaps(TableGaps),
 }
@@ -232,7 +257,8 @@ impl From<&Note> for NodeFinding {
 }
 
 impl Note {
-    /// Returns the loss to report for this finding, if any.
+    /// Returns the loss to report for this finding. Returns `None` if the finding implies no loss, or if
+    /// the operator has accepted the loss of replicated writes (`is_accepted`).
     pub fn loss(&self, is_accepted: bool) -> Option<LostData> {
         let (records, cause) = match self {
             Self::ClientsRefused
@@ -242,9 +268,9 @@ impl Note {
             | Self::Gaps(_) => {
                 return None;
             }
-            // A peer sends only statements that it has applied. The listener's acknowledgement ended
-            // its retries, and the replay may meet other rows or another binary. Aegis's error is too
-            // vague to rule that out.
+            // A rejected write counts as lost. The peer has applied it, and stopped retrying when the
+            // listener acknowledged it. The replay may have failed only because the rows or the binary
+            // had changed by then, and Aegis's error is too vague to rule that out.
             Self::Rejected(writes, _) | Self::InDoubt(writes, _) => {
                 (Some(*writes), LossCause::Interrupted)
             }

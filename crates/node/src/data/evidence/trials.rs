@@ -1,8 +1,9 @@
 //! Chooses which binaries a trial runs, and in which order.
 //!
 //! A *trial* starts database binaries, one after the other, on one scratch copy of the data, and
-//! counts the records that each reads. The *target* is the binary that the node is to run, and the
-//! *writer* is the one that wrote the files. A *model* is a kind of data, such as `sql`.
+//! counts the records that each reads. The counts of one binary are a *reading*. The *target* is the
+//! binary that the node is to run, and the *writer* is the one that wrote the files. A *model* is a kind
+//! of data, such as `sql`.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -17,11 +18,13 @@ use super::situation::Situation;
 
 /// What each binary read in a trial that includes the target, in the order in which they ran.
 pub(crate) struct TargetTrial<'a> {
-    /// `None` if the writer was not run before the target, or did not start.
+    /// The writer's reading before the target ran. `None` if the trial has no such step, or the writer
+    /// did not start.
     pub writer: Option<&'a Reading>,
+    /// The target's reading, or why it did not start.
     pub target: Read<'a>,
     /// What the writer read from the files that the target has saved, as it would after a rollback.
-    /// This step runs only if `forecasts_rollback`.
+    /// The trial has this step only if `forecasts_rollback` is true.
     pub rollback: Read<'a>,
     /// The models whose files changed while they were copied. The trial proves nothing about them.
     pub torn: &'a BTreeSet<String>,
@@ -33,7 +36,8 @@ pub(crate) fn forecasts_rollback(facts: &Facts) -> bool {
     facts.is_rehearsal() && !facts.task.is_rollback && facts.task.target != facts.writer
 }
 
-/// Whether both binaries must hash their records, to find changed values behind equal counts.
+/// Whether the writer and the target must both hash their records, to find values that differ although
+/// the counts are equal. This needs two different binaries, and a model that can be hashed.
 ///
 /// An automatic rollback (`recovery`) skips this, because it must not depend on the writer, which
 /// has just failed.
@@ -43,11 +47,13 @@ pub(crate) fn compares_values(facts: &Facts) -> bool {
         && !facts.task.policy.recovery
 }
 
-/// Asks for the trial that runs the writer, and then the target on the files that the writer saved.
+/// Asks for the *pair trial*, which runs the writer, and then the target on the files that the writer
+/// saved. Both hash the models that can be hashed.
 pub(crate) fn ask_for_pair_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
     let mut trial = Trial::new(&facts.files(), &[facts.writer, facts.task.target]);
     trial.digests.clone_from(&facts.layout.hashable);
-    // With this third step, `ask_for_target_trial` can use the same trial.
+    // Run the writer again after the target, to predict a rollback. `ask_for_target_trial` can then reuse
+    // this trial instead of running a second one.
     if forecasts_rollback(facts) && compares_values(facts) {
         trial.binaries.push(facts.writer);
     }
@@ -61,10 +67,12 @@ pub(crate) fn ask_for_pair_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop>
     })
 }
 
-/// Asks for a trial in which the target runs on files that no other binary of the trial has damaged.
+/// Asks for a trial that shows what the target reads from the node's files, and for a rollback's
+/// prediction if `forecasts_rollback`. The target runs first, unless the pair trial can be reused.
 pub(crate) fn ask_for_target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
-    // Comparing values needs the pair trial anyway. It serves here too, unless the writer fails to
-    // start or damages the files before the target sees them.
+    // Comparing values needs the pair trial anyway, so reuse it if the writer started and left the files
+    // intact for the target. `is_intact` judges that by the last verified counts, which apply only if no
+    // unverified binary has run since (`Verified`).
     let is_verified = facts.situation == Situation::Verified;
     if forecasts_rollback(facts) && compares_values(facts) && is_verified {
         let pair = ask_for_pair_trial(facts)?;

@@ -1,9 +1,9 @@
 //! Finds the stored data that the *target*, the binary to start, does not read.
 //!
 //! The target has run in a *trial* on a scratch copy of the files, and its `Reading` holds the record
-//! counts of each *model* (kind of data). A lower count than the live database's proves no loss,
-//! because clients delete records and keys expire. It only prompts a comparison with the *writer*,
-//! the binary that wrote the files.
+//! counts of each *model* (kind of data). A lower count than the live (running) database's proves no
+//! loss, because clients delete records and keys expire. It only prompts a second trial, which compares
+//! the target with the *writer*, the binary that wrote the files.
 //!
 //! Data counts as unreadable if the writer reads more from the same files, or if the target gets no
 //! record at all from a file. `Case` lists what is done if the writer does not start.
@@ -23,30 +23,36 @@ use super::{damage, renamed_tables, two_readings, unsaved};
 /// The data that the node would lack after a start of the target.
 #[derive(Default)]
 pub(crate) struct Shortfall {
-    /// What the files hold, or held before an unverified binary ran, and the target does not read.
+    /// The records that the target does not read from the files. This includes those lost by an
+    /// *unverified* binary, one that has run on the live data and has not passed the checks after its
+    /// start.
     pub unreadable: Vec<Loss>,
-    /// What only the live process holds.
+    /// The records that the live process has not saved to its files.
     pub unsaved: Vec<Loss>,
-    /// The models whose files changed while they were copied for a trial.
+    /// The models whose files changed while they were copied for a trial, which proves nothing about
+    /// them.
     pub torn: BTreeSet<String>,
-    /// The comparison was postponed or lacks the target's reading, so an empty `unreadable` proves nothing.
+    /// The target could not be compared with the writer, so an empty `unreadable` proves nothing.
     pub is_inconclusive: bool,
 }
 
 /// What the target's reading is compared with.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Case<'a> {
-    /// The target reads all that the live database counts, and no values are compared.
+    /// The target reads all that the live database counts, and no hashes of the records need comparing,
+    /// so the writer is not run.
     CountsAgree,
     /// The writer's reading, and the target's when it ran next on the same files. The second is `None`
     /// if the target did not start then.
     WriterReads(&'a Reading, Option<&'a Reading>),
     /// The writer does not start and there is no live count, so only damaged files can be found.
     NoOtherReader,
-    /// The writer does not start, and clients still change the live count. Refusing on that count
-    /// could block the rollback of a broken binary, so the comparison waits until after the drain.
+    /// The writer does not start, in the rehearsal of a rollback. The node still serves, so clients keep
+    /// changing the live count. A refusal based on that count could block the rollback of a broken
+    /// binary, so the comparison waits until after the drain.
     AwaitsDrain,
-    /// The writer does not start. A count below this live one is a loss if a recount confirms it.
+    /// The writer does not start, so only this live count remains. A lower count of the target is a loss
+    /// if a second count of the live database shows that the model is not changing.
     OnlyLiveCount(&'a Reading),
 }
 
@@ -64,8 +70,10 @@ pub(crate) fn find(
         _ => None,
     };
 
-    // The writer may be an unverified binary, whose own losses no comparison with it shows. If it is
-    // also the target, its trial is no second opinion.
+    // If the writer is unverified, it may have lost records itself, and a comparison with it cannot show
+    // that. `damage` finds those losses from what the writer reads now: the live count, or else its
+    // trial. That trial is not used if the writer is also the target, because it would be compared with
+    // itself.
     let other_binary = writer.filter(|_| facts.writer != facts.task.target);
     let writer_now = facts.counted().or(other_binary);
     let already_lost = damage::left_by_unverified_binary(facts, target, writer_now)?;
@@ -80,11 +88,12 @@ pub(crate) fn find(
         Case::NoOtherReader => damage::find(facts, target)?,
         Case::OnlyLiveCount(live) => confirmed_by_recount(facts, live, target)?,
     };
-    // The models that the target does not have at all, and the files from which it gets no record.
+    // Add the models that the target does not have at all (`hidden_by`), and the files from which it gets
+    // no record (`unread_by`).
     let skipped = match (facts.counted(), writer) {
         (Some(live), _) => merge(live.hidden_by(target), live.unread_by(target)),
         (None, Some(writer)) => writer.unread_by(target),
-        // This is `NoOtherReader`, for which `damage::find` has reported them.
+        // The case is `NoOtherReader`, in which `damage::find` has already reported such files.
         (None, None) => Vec::new(),
     };
     // Only the writer can distinguish a record that is not in the files from one that the target skips.
@@ -100,8 +109,8 @@ pub(crate) fn find(
     })
 }
 
-/// Chooses the comparison, and asks for the writer's trial if that is needed. Also returns the models
-/// that were torn in that trial.
+/// Chooses the `Case`, and asks for a trial of the writer followed by the target if that is needed. Also
+/// returns the models that were torn in that trial.
 fn classify<'a>(
     facts: &'a Facts,
     target: &'a Reading,
@@ -127,15 +136,18 @@ fn classify<'a>(
     Ok((case, trial.torn.clone()))
 }
 
-/// Returns the target's counts that are lower than the live database's. A model in memory that the
-/// target finds empty is left to `lost_with_process`.
+/// Returns the target's counts that are lower than the live database's. It omits a model that is held
+/// only in memory and that the target finds empty, because another check (`lost_with_process`) reports
+/// that.
 fn suspected_losses(facts: &Facts, live: &Reading, target: &Reading) -> Vec<Loss> {
     let mut losses = live.losses(target);
     losses.retain(|loss| facts.is_stored(&loss.model) || target.has_records(&loss.model));
     losses
 }
 
-/// Returns the target's lower counts in the stored models that neither clients nor expiry are changing.
+/// Counts the live database again, and returns the target's lower counts in the models that are stored in
+/// files. It omits a model whose count is approximate or has changed, because clients or expiry may
+/// explain the difference.
 fn confirmed_by_recount(
     facts: &Facts,
     live: &Reading,

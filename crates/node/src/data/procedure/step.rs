@@ -6,7 +6,10 @@
 //! observes the database, calls a pure decision function, and stores the result. Sibling modules
 //! add the steps' methods.
 //!
-//! - The *origin* is the last verified state of the data: the binary, its count and its copy.
+//! - Data is *verified* once the checks after a restart have passed. Until then, the binary that was
+//!   started is *unverified*.
+//! - The *origin* of a restart is the last verified state: the binary, its record counts, and a copy of
+//!   the data directory.
 //! - The *writer* is the binary that wrote the files, and the *target* is the one to start.
 //! - A *fence* identifies a period in which clients were shut out, so that none could write.
 //! - A *model* is a kind of data, such as `sql` or `vault`.
@@ -35,8 +38,9 @@ impl<'a, H: DataHost> Step<'a, H> {
         self.host.store(&self.records).await
     }
 
-    /// Gathers the facts that every decision needs. If the data is verified, it also records the
-    /// writer and the count.
+    /// Gathers the facts that every decision needs, and counts the records of a running database.
+    /// `process` says whether the database runs, and `sampling` selects how it is counted. If the data is
+    /// verified, this also notes the writer and the count in `records`.
     pub(crate) async fn observe(
         &mut self,
         task: &DataTask,
@@ -48,8 +52,9 @@ impl<'a, H: DataHost> Step<'a, H> {
             Storage::Directory => self.host.copies().await?,
             Storage::Memory | Storage::Unknown => Vec::new(),
         };
-        // An unbroken fence proves that the origin's copy is still current, which lets a decision
-        // restore it over the live files. If that copy has been deleted, ignore the fence.
+        // If the same fence has lasted since the origin's copy was made, that copy is still current, and
+        // a decision may restore it over the live files. If the copy has been deleted, ignore the fence,
+        // so that no decision relies on it.
         let saved = origin.as_ref().and_then(|origin| origin.copy.as_ref());
         let is_saved = saved.is_some_and(|(id, _)| copies.iter().any(|copy| copy.id == *id));
         let fence = self.host.fence().filter(|_| is_saved);
@@ -75,16 +80,18 @@ impl<'a, H: DataHost> Step<'a, H> {
             task: task.clone(),
             layout: self.host.layout(),
             situation,
-            // Reuse what the rehearsal's trials showed. A caller that is itself a rehearsal
-            // replaces this.
+            // Assume that the node is drained, and reuse two results of the rehearsal, the target's
+            // earlier run on a copy: the models in memory that the target kept (`survivors`), and those
+            // that it read in full (`readable`). A caller that is itself a rehearsal replaces `stage`.
             stage: Stage::Drained {
                 survivors: self.records.survivors(task.target).cloned(),
                 readable: readable.cloned().map(Box::new),
             },
             writer,
             live,
+            // The newest count of verified data.
             earlier: counted.or(self.records.last_reading().cloned()),
-            // Later parts of the step fill in this field, `moves_clients` and `answers`.
+            // The caller fills in this field, `moves_clients` and `answers` if its decision needs them.
             left_by_export: None,
             moves_clients: false,
             copies,
@@ -93,7 +100,8 @@ impl<'a, H: DataHost> Step<'a, H> {
         })
     }
 
-    /// Returns the binary that most likely wrote the files of a stopped database.
+    /// Returns the binary that most likely wrote the files of a stopped database. During a restart, that
+    /// is the last binary started. Otherwise it is the recorded writer, or else the `installed` binary.
     fn presumed_writer(&self, target: Digest, installed: Option<Digest>) -> Digest {
         if let Some(restart) = self.records.restart() {
             return restart.last_binary();
@@ -114,8 +122,8 @@ impl<'a, H: DataHost> Step<'a, H> {
             Err(why) => why,
         };
         let (layout, memory) = (self.host.layout(), self.host.memory().await?);
-        // Assume that they all have records, unless the files in the data directory show that this
-        // process has stored none.
+        // Assume that every model in memory has records. Aegis writes a file when it stores such a
+        // record, so the exception is a data directory that shows no such write by this process.
         let mut in_use = layout.in_memory;
         in_use.retain(|_| layout.storage != Storage::Directory || memory.is_in_use());
         Ok(Live::Uncounted { why, in_use })

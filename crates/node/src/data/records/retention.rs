@@ -4,16 +4,17 @@
 //!
 //! | Class | Copies | Stay |
 //! |---|---|---|
-//! | Held | One with records that were reported lost, and the `--back-up-data` copy that a rollback would restore | Without a limit |
-//! | Protected | One from before the latest update or a crash, or that a restore has used or made | Until they expire |
+//! | Held | One with lost records, or the `--back-up-data` copy that a rollback would restore | Without a limit |
+//! | Protected | One from before the latest update or a crash, or that a restore used or made | Until they expire |
 //! | Spare | Any other | Until they expire, a newer one replaces them, or the disk runs low |
 //!
-//! A copy expires by its age, which the daemon adds up while it runs. No date is compared, so a
-//! clock that jumps deletes nothing, and a copy that has no age yet gets the full seven days.
+//! A copy expires at an *age* of seven days. It begins to age when its plan has ended, and the daemon
+//! adds up the time while it runs. No date is compared, so a clock that jumps deletes nothing.
 //!
 //! The kinds of copies are `BeforeUpdate` (made before a start), `WholeDirectory` (made for
 //! `--back-up-data`), `Replaced` (the files that a restore overwrote) and `Converted` (data in an
-//! older binary's format).
+//! older binary's format). `Records` is the stored state of the host's data checks, and a copy's `binary`
+//! is the one that wrote its files.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{COPY_KEPT_MS, CopyId, CopyInfo, CopyKind, Retained};
@@ -22,14 +23,15 @@ use super::restart::Attempts;
 use super::{CrashWatch, Records};
 
 impl Records {
-    /// Returns the retained copies. The value is `None` for one that is held for a loss, and
-    /// otherwise the time of the restore that made or used it.
+    /// Returns the copies that are kept because of a loss or a restore. The value is `None` for a copy
+    /// that is held for a loss, and otherwise the time of the restore that made or used the copy.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) const fn retained(&self) -> &Retained {
         &self.retained
     }
 
-    /// Whether the restart in progress may still need this copy.
+    /// Whether the restart in progress may still need this copy: one of its attempts has made the copy,
+    /// has restored from it, or is about to.
     pub fn needs(&self, copy: &CopyId) -> bool {
         self.restart().is_some_and(|restart| {
             let Attempts { pending, saved, .. } = restart.attempts();
@@ -44,15 +46,16 @@ impl Records {
         self.restart()?.attempts().saved.first()
     }
 
-    /// Whether these records have numbered any copy. If not, they cannot tell what a copy holds.
+    /// Whether these records have numbered any copy. If not, any copy on disk predates them, and they
+    /// know nothing about its contents.
     pub const fn has_made_copies(&self) -> bool {
         self.last_copy > 0
     }
 
     /// Whether the copy never expires, and also stays when the node leaves its cluster.
     pub fn is_held(&self, copy: &CopyInfo) -> bool {
-        // `record_rollback_target` gives an age to each `--back-up-data` copy that is no longer the
-        // target.
+        // A `--back-up-data` copy has no age for as long as a rollback could restore it.
+        // `record_rollback_target` gives it one when that ends.
         let is_rollback_target =
             copy.kind == CopyKind::WholeDirectory && !self.copy_ages_ms.contains_key(&copy.id);
         is_rollback_target || self.retained.get(&copy.id) == Some(&None) || self.is_unknown(copy)
@@ -72,22 +75,26 @@ impl Records {
             || self.crash_times.contains_key(copy)
     }
 
-    /// Whether the copy may be deleted early to make room.
+    /// Whether the copy may be deleted before it expires, to free disk space.
     pub(crate) fn is_spare(&self, copy: &CopyInfo) -> bool {
         let is_expendable = match copy.kind {
             CopyKind::Converted => true,
-            // One without a number may hold what the restore of a `--back-up-data` copy discarded.
+            // An unnumbered `Replaced` copy comes from the restore of a `--back-up-data` copy, and may be
+            // the only place that has the writes which that restore discarded.
             CopyKind::Replaced => copy.id.number().is_some(),
-            // Without `update_copy`, any other binary's copy may be the one before the latest update.
+            // `update_copy` names the copy from before the latest update. If none is recorded, a copy of
+            // any binary but the current one (`writer`) could be that copy, so it stays.
             CopyKind::BeforeUpdate | CopyKind::WholeDirectory => {
                 self.update_copy.is_some() || copy.binary == self.writer
             }
         };
         let task = self.restart().map(|it| it.task());
+        // A rollback in progress may restore any copy that its target binary wrote.
         let serves_rollback = copy.kind != CopyKind::Converted
             && copy.kind != CopyKind::Replaced
             && task.is_some_and(|it| it.is_rollback && copy.binary == Some(it.target));
-        // Until the plan ends, the crash watch needs its copy in case the new process crashes.
+        // After an update, the host watches the new process for a crash until the plan ends. A crash
+        // would need the copy that this watch names.
         let watch = self.crash_watch().filter(|it| !it.has_plan_ended());
         let is_watched = watch.and_then(CrashWatch::copy) == Some(&copy.id);
         let is_in_use = serves_rollback || is_watched || self.needs(&copy.id);
@@ -116,8 +123,9 @@ impl Records {
         self.update_copy = copy;
     }
 
-    /// Holds the `--back-up-data` copy of `target`, and lets those of other binaries age. A rollback
-    /// does not name the next target, so `None` holds them all.
+    /// Records that a rollback would return to the binary `target`. Holds that binary's `--back-up-data`
+    /// copy, and lets those of other binaries age. `target` is `None` if it is unknown, as after a
+    /// rollback, and all such copies are then held.
     pub(crate) fn record_rollback_target(&mut self, copies: &[CopyInfo], target: Option<Digest>) {
         let copies = copies.iter();
         for copy in copies.filter(|it| it.kind == CopyKind::WholeDirectory) {
@@ -129,17 +137,19 @@ impl Records {
         }
     }
 
-    /// Protects a copy that precedes a crash, for another seven days.
+    /// Protects a copy that was made before a crash, and resets its age, so that it stays for another
+    /// seven days.
     pub(crate) fn keep_for_crash(&mut self, copy: &CopyId, unix_ms: u64) {
         self.crash_times.insert(copy.clone(), unix_ms);
         self.copy_ages_ms.remove(copy);
     }
 
-    /// Returns the ID for a new copy. Numbers order the copies by age, so it exceeds all that are
-    /// recorded or on disk.
+    /// Returns the ID for a new copy. Numbers give the order in which copies were made, so the new number
+    /// exceeds all that are recorded or on disk.
     pub(crate) fn allocate_number(&mut self, copies: &[CopyInfo]) -> CopyId {
         for copy in copies {
-            // Raising `last_copy` makes this copy look known, so hold it explicitly.
+            // `is_unknown` stops holding this copy once `last_copy` is raised below, so hold it
+            // explicitly.
             if self.is_unknown(copy) {
                 self.retain_lost(&copy.id);
             }
