@@ -1,6 +1,10 @@
-//! Periodically removes files that this host no longer needs: old staged (downloaded) binaries, old
-//! backups, and a binary that was written next to the install path for an update that never reached
-//! this node.
+//! Periodically removes the database binaries that this host no longer needs. There are four kinds:
+//!
+//! - A *download* is a binary that a plan has staged, or the archive that it came in.
+//! - A *backup* is a binary that has run on this host, and is kept for a rollback.
+//! - A *release directory* holds the unpacked files of one release.
+//! - The *prepared binary* is written next to the install path before an update, ready for the swap. It
+//!   is left over if that update never reaches this node.
 
 use std::num::NonZeroUsize;
 use std::time::Duration;
@@ -17,8 +21,8 @@ use tokio::time::Instant;
 use super::Executor;
 
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
-/// How many unreferenced downloads to keep. Enough for the binary that a pending plan has staged,
-/// and the archive that it came in.
+/// How many downloads to keep besides those that the ledger references. Two cover the binary that a
+/// pending plan has staged, and the archive that it came in.
 const STAGED_KEPT: usize = 2;
 /// The default for `origins.releases_kept`: how many previous releases stay available to
 /// `rollback`.
@@ -31,8 +35,9 @@ impl Executor {
         *self.needed_binaries.locked() = ledger.needed_binaries();
     }
 
-    /// Returns the digests of the signed releases that can be installed next. They are kept because
-    /// an operator may have uploaded them to a cluster that cannot download them again.
+    /// Returns the digests of the signed releases that the cluster offers for installation, and of their
+    /// archives. Pruning keeps these downloads, because an operator may have uploaded them to a cluster
+    /// that cannot download them again.
     fn offered_digests(&self) -> impl Iterator<Item = Digest> {
         let (repository, _) = self.link.repository();
         let offers = repository.map(|repository| repository.metadata.offers);
@@ -55,6 +60,7 @@ impl Executor {
             }
             *last_pruned = Some(Instant::now());
         }
+        // An action that is using the binaries holds this lock. Pruning then waits for the next interval.
         let Ok(mut prepared_guard) = self.prepared_binary.try_lock() else {
             return;
         };
@@ -63,7 +69,7 @@ impl Executor {
             // A previous daemon process may have left a prepared binary.
             *prepared_guard = find_any_prepared(&self.paths.install).await.unwrap_or(None);
         }
-        // Remove the binary next to the install path if no update needs it.
+        // Remove the prepared binary if no update needs it.
         if prepared_guard
             .take_if(|prepared| !needed.contains(&prepared.digest()))
             .is_some()

@@ -1,7 +1,8 @@
-//! Lists and deletes this host's copies of the data directory, at an operator's request.
+//! Lists and deletes this host's copies of the data directory, at an operator's request or when the node
+//! leaves its cluster.
 //!
-//! The host makes a *copy* while the database is stopped for a restart, so that a rollback can
-//! restore the files. Only the root helper, a privileged child process, can delete one.
+//! The host makes a *copy* while the database is stopped for a restart, so that a rollback can restore
+//! the files. Only the root helper, a privileged process that the daemon starts, can delete one.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -52,14 +53,13 @@ impl Catalog {
         }
     }
 
-    /// Deletes the copies when the node leaves its cluster, apart from those that an unfinished
-    /// restart needs, and the *held* ones.
-    ///
-    /// A held copy never expires, because it may contain lost data or a rollback may have to
-    /// restore it.
+    /// Deletes the copies when the node leaves its cluster. It keeps those that an unfinished restart
+    /// needs, and the *held* ones. A copy is held, and does not expire, if it may contain records that
+    /// the node has lost, or if a rollback may have to restore it.
     pub async fn delete_unheld(&self) -> Result<(), Error> {
         let records = State::load(&self.helper).await?.records;
-        // Any copies are then from an earlier installation, and what they contain is unknown.
+        // If this installation has made no copy, any copies belong to an earlier installation. Keep them,
+        // because it is unknown whether they were held.
         if !records.has_made_copies() {
             return Ok(());
         }

@@ -1,13 +1,14 @@
 //! Counts the records of the running database. The data checks compare such counts from before and
 //! after a restart.
 //!
-//! A count yields a `Reading`, which has the number of records in each table or collection. For
-//! Aegis, it combines the API's responses with a `Survey`, which is what the root helper finds in
-//! the data files.
+//! A count yields a `Reading`. For each *model* (a kind of data, such as `sql` or `users`), it has the
+//! number of records in each *item* (a table or collection). For Aegis, a count combines the API's
+//! responses with a *survey*, which is the root helper's examination of the data files.
 //!
-//! A count that is too low would be reported as a loss. This module therefore retries while the
-//! database stalls, rejects the count of an unhealthy one, and marks the tables that clients are
-//! changing.
+//! A count that is too low would be reported as a loss. This module therefore retries while the database
+//! stalls, rejects the count of an unhealthy database, and marks the items that clients are changing.
+//!
+//! A `Session` is one step of the data checks, and holds the lock on their stored state.
 
 mod graph_cache;
 mod unprotected;
@@ -28,7 +29,8 @@ use crate::helper::file_jobs::FileJob;
 
 /// The time between the two counts of a database that clients can reach.
 const SAMPLING_INTERVAL: Duration = Duration::from_secs(1);
-/// Aegis saves every 30 s and can stall. If no save ends in this time, its saves fail.
+/// How long to wait for a periodic save. Aegis saves every 30 s and can stall, so only a longer wait than
+/// this shows that its saves are failing.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(50);
 /// How long a count is retried without a response.
 const STALL_TIMEOUT: Duration = STALL_MAX.as_duration();
@@ -39,9 +41,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 impl Session<'_> {
     /// Counts the live database.
     ///
-    /// The check after a restart may begin early, so that its survey overlaps the wait for the next
-    /// health probe. `count_not_before` is then the time of that probe. The count stands only if the
-    /// database is healthy at that time, and the same process still runs afterwards.
+    /// After a restart, the count may begin before the next health probe is due, so that the slow survey
+    /// overlaps that wait. `count_not_before` is then the time of the probe. Such an early count is valid
+    /// only if the database is healthy at that time, and the same process still runs afterwards.
     pub(super) async fn count_and_probe(&self, sampling: Sampling) -> Result<Reading, DataError> {
         let Some(probe_time) = self.count_not_before else {
             return self.count_live(sampling).await;
@@ -50,7 +52,8 @@ impl Session<'_> {
             sleep_until(probe_time).await;
             self.require_health().await
         };
-        // The extra `Ok` keeps a failed count from ending the join, so the probe's error comes first.
+        // If both fail, the probe's error must be returned. The extra `Ok` keeps `try_join!` from
+        // returning early with the count's error.
         let count = async { Ok(self.count_live(sampling).await) };
         let ((), counted) = tokio::try_join!(probe, count)?;
         if self.running_process().is_none() {
@@ -62,6 +65,8 @@ impl Session<'_> {
     /// Counts as often as `sampling` asks for. Fails unless the database is healthy afterwards.
     async fn count_live(&self, sampling: Sampling) -> Result<Reading, DataError> {
         let mut reading = match sampling {
+            // An impatient session does not retry. It would otherwise hold the lock that the rollback of
+            // a hung database needs.
             Sampling::Once if self.is_impatient => {
                 self.require_health().await?;
                 let (reading, _) = self.count_once().await?;
@@ -77,10 +82,12 @@ impl Session<'_> {
         Ok(reading)
     }
 
-    /// Counts once if clients are shut out. Otherwise counts twice, to see what they are changing.
+    /// Counts once if clients are shut out by the firewall rules (the fence). Otherwise counts twice, to
+    /// see which items they are changing.
     async fn count_settled(&self) -> Result<Reading, DataError> {
         let control = self.site.control();
-        // This is read first, because the count may miss the effect of a request that ends during it.
+        // A request can still be running after its connection was reset. Check for one before counting,
+        // because the count may miss the effect of a request that ends in the meantime.
         let has_running_request = control.has_running_request();
         let mut reading = match control.fence() {
             Some(_) => self.count_with_retries().await?.0,
@@ -117,7 +124,7 @@ impl Session<'_> {
                 return Ok(reading);
             }
             previous = reading;
-            // A large database spends at most a third of its time on these counts.
+            // Space the counts out, so that a large database spends at most a third of its time on them.
             next_count_at = began + SAMPLING_INTERVAL.max(began.elapsed() * 3);
         }
     }
@@ -133,7 +140,7 @@ impl Session<'_> {
                 counted = self.count_once() => counted,
             };
             let retry_for = match &counted {
-                // Every model was counted.
+                // The database has refused the count of no model, so the reading is complete.
                 Ok((reading, _)) if reading.refused().next().is_none() => return counted,
                 Err(DataError::NoResponse { .. }) if self.running_process().is_some() => {
                     STALL_TIMEOUT
@@ -149,7 +156,8 @@ impl Session<'_> {
         }
     }
 
-    /// Makes one attempt to count. It reuses the last count of the graph if that cannot have changed.
+    /// Makes one attempt to count. It reuses the last count of the `graph` model if that model cannot
+    /// have changed since.
     async fn count_once(&self) -> Result<(Reading, Survey), DataError> {
         let graph_cache = &self.protector.graph_count;
         let graph_version = self.graph_version();
@@ -191,8 +199,9 @@ impl Session<'_> {
         }
     }
 
-    /// Subtracts the administrator that Aegis creates from its environment at each start. A database
-    /// without a data directory loses all other users at a restart, but not this one.
+    /// Subtracts the administrator from the user count of a database without a data directory, if Aegis
+    /// creates that account from its environment at each start. A restart loses all other users, but this
+    /// account must not count among the records at risk.
     fn omit_recreated_administrator(&self, reading: &mut Reading) {
         let launch = self.state.last_launch();
         if self.state.location().is_none()
@@ -203,8 +212,9 @@ impl Session<'_> {
         }
     }
 
-    /// Stores the login of the administrator that this restart has added to a database without users.
-    /// The database now requires a login, so the daemon could not count it otherwise.
+    /// Stores the login of the first administrator, if this restart has added one to a database that had
+    /// no users. The database now requires a login, so the daemon could not count it otherwise. The login
+    /// comes from the environment of the database's process.
     pub(super) async fn adopt_first_administrator(&self) {
         let records = &self.state.records;
         let needed_no_login = records
@@ -238,7 +248,7 @@ impl Session<'_> {
     pub(super) fn known_items(&self) -> KnownItems {
         let mut known = KnownItems::default();
         if let Some(restart) = self.state.records.restart() {
-            // The data that this restart has restored from copies, and the data from before it.
+            // Add the items in the copies that this restart has restored, then those counted before it.
             for restored in restart.restores().iter().flat_map(|it| &it.expected) {
                 known.add(restored);
             }

@@ -1,13 +1,16 @@
 //! Finds the nodes and processes on this host that use the same binary file (the *shared file*),
 //! and lets their daemons exchange reports about it.
 //!
-//! The shared file must hold the highest version that any of its nodes runs. The `node` crate's
-//! `shared_binary` decides that from the reports, and `executor::shared_binary` acts on it.
-//! `replace` writes the file, and `problem` explains to an operator why it could not be written.
+//! Several nodes on one host can be configured to start from the shared file. To update them one at a
+//! time, a plan moves each node to a *private copy* of the binary.
 //!
-//! The daemons of one file can belong to different clusters or lack a quorum, so they do not use
-//! the Raft log. Each writes its report (`Sharer`) to a file every second. All functions here
-//! block.
+//! The shared file must hold the highest version that any of its nodes runs. The `node` crate's
+//! `shared_binary` chooses that version from the reports, and `executor::shared_binary` acts on the
+//! choice. `replace` writes the file, and `problem` explains to an operator why it could not be written.
+//!
+//! The daemons that share a file can belong to different clusters or lack a quorum, so they do not use
+//! the Raft log. Each writes its report (`Sharer`) to its own report file every second. All functions
+//! here block.
 
 pub(crate) mod problem;
 pub(crate) mod replace;
@@ -25,7 +28,7 @@ use aegis_updates_model::forecast::HostCaution;
 use aegis_updates_node::shared_binary::Sharer;
 use serde::{Deserialize, Serialize};
 
-/// A daemon whose report is older does not count as responding.
+/// A report of this age or older is ignored, because its daemon may be hung.
 const REPORT_AGE_MAX_MS: u64 = 15_000;
 
 /// Lists the nodes whose configuration names this node's shared file, including itself.
@@ -83,15 +86,17 @@ pub(crate) struct Server<'a> {
     pub node: Option<&'a NodeName>,
 }
 
-/// Finds those databases. A process that does not listen, such as `--help`, serves no data.
+/// Finds the running databases that depend on the file `shared`, and matches each to a cluster member by
+/// its port. It ignores a process that listens on no port, such as a run with `--help`.
 pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Server<'a>> {
     let (members, departed): (Vec<_>, Vec<_>) = neighbors.iter().partition(|it| it.is_member);
     let paths = departed.iter().map(|it| it.install_path.as_path());
     let paths: Vec<_> = paths.chain([shared]).map(resolve_install_path).collect();
     let describe = |pid| {
-        // Nothing listens on port 0, so this returns one of the process's ports.
+        // `listens_elsewhere` returns a port of the process unless the process listens on the given one.
+        // Nothing listens on port 0, so this yields any port that the process has.
         let port = proc::listens_elsewhere(pid, 0)?;
-        // A process can have several ports, and the node's may be another.
+        // A process can listen on several ports. If `port` matches no member, try each member's port.
         let listens_on = |node_port| proc::listens_elsewhere(pid, node_port).is_none();
         let node = members.iter().find(|it| it.port == Some(port));
         let node = node.or_else(|| members.iter().find(|it| it.port.is_some_and(listens_on)));
@@ -106,9 +111,9 @@ pub(crate) fn servers<'a>(shared: &Path, neighbors: &'a [Neighbor]) -> Vec<Serve
 /// Returns a warning for a plan's preview. It names the databases that would get the new release
 /// without data checks if they restarted after a roll has replaced the shared file.
 ///
-/// A node under systemd is not among them. The plan points its unit at the private copy, which
-/// takes effect at once, whereas PM2 keeps starting the shared file until the plan restarts the
-/// node.
+/// It names the members under PM2, and the processes that belong to no member. PM2 keeps starting the
+/// shared file until the plan restarts the node. A member under systemd is safe, because the plan points
+/// its unit at the private copy, which takes effect at once.
 pub fn preview_warning(shared: &Path, neighbors: &[Neighbor]) -> Option<HostCaution> {
     let name = |Server { pid, port, node }| match node {
         None => Some(format!("process {pid} on port {port}")),

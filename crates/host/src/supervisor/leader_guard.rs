@@ -1,10 +1,13 @@
-//! Holds (delays) the start of a database that exited as its group's leader, if that start would
-//! overwrite newer data on its followers. In a database without elections, it would lead again with
-//! whatever it last saved, and its followers would copy that.
+//! Holds (delays) the start of a database that was the primary of its replication group when it exited.
+//! "Leader" in this file means that primary, and not the Raft leader of the daemons.
 //!
-//! The daemon keeps `leader.json` while the database leads. The supervisor, the separate process
-//! that restarts the database, probes the peers in that file itself, so the hold also works without
-//! the daemon. Deleting the file ends the hold.
+//! A database without elections starts as the primary again, with whatever it last saved. Its replicas
+//! then copy that state, and lose their newer data. The start is therefore held while a replica may have
+//! data.
+//!
+//! The daemon keeps the file `leader.json`, which lists the peers, while the database is the primary. The
+//! supervisor, the separate process that restarts the database, reads the file and probes those peers
+//! itself, so the hold also works without the daemon. Deleting the file ends the hold.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,16 +26,18 @@ const FILE_NAME: &str = "leader.json";
 /// Builds the database adapter from the host's configuration file. Blocking.
 pub type AdapterLoader = Arc<dyn Fn() -> anyhow::Result<Arc<Adapter>> + Send + Sync>;
 
+/// The content of `leader.json`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct LeaderRecord {
     peers: Vec<Peer>,
 }
 
-/// The daemon's side, which writes the file.
+/// Writes or removes `leader.json` as the daemon's health probes find the database's role.
 pub(crate) struct RoleRecorder {
     path: PathBuf,
-    /// The process and the role that were last recorded. Only a change is written, so that an old
-    /// probe does not bring back a file that was deleted to end a hold.
+    /// The process that was last probed, and the content that was written for it (`None` for a replica).
+    /// Only a change is written, so that an old probe does not bring back a file that was deleted to end
+    /// a hold.
     written: Mutex<Option<(Process, Option<LeaderRecord>)>>,
 }
 
@@ -44,7 +49,8 @@ impl RoleRecorder {
         }
     }
 
-    /// Makes the next probe write the file again.
+    /// Forgets what was written, so that the next call of `record` updates the file even if the role is
+    /// the same.
     pub(crate) async fn invalidate(&self) {
         *self.written.lock().await = None;
     }
@@ -57,7 +63,8 @@ impl RoleRecorder {
         let record = role.is_leader.then_some(LeaderRecord { peers });
         let current = Some((process, record.clone()));
         let mut written = self.written.lock().await;
-        // Remove the record only once the database has caught up as a follower.
+        // Skip an unchanged role. Also keep the file of a former primary until it has caught up as a
+        // replica.
         if *written == current || (!role.is_leader && role.caught_up.is_err()) {
             return;
         }
@@ -73,7 +80,8 @@ impl RoleRecorder {
     }
 }
 
-/// Reads the file before a start: in the supervisor, or in the daemon under another process manager.
+/// Decides whether a start must be held. It runs in the supervisor, or in the daemon if another process
+/// manager runs the database.
 pub(crate) struct LeaderGuard {
     path: PathBuf,
     load_adapter: AdapterLoader,
@@ -102,7 +110,8 @@ impl LeaderGuard {
         }
     }
 
-    /// Explains why the database must not start, and what to do instead.
+    /// Checks whether the start must be held, and updates `is_held`. Returns `None` if the database may
+    /// start, and otherwise a message that tells the operator why it may not, and what to do.
     pub(crate) async fn check(&mut self) -> Option<String> {
         let remove = format!("`rm {}`", shell_quote(&self.path.to_string_lossy()));
         let way_out = self
@@ -118,9 +127,8 @@ impl LeaderGuard {
         ))
     }
 
-    /// Returns the steps with which an operator can keep the followers' data, or `None` if the
-    /// database may start. `remove` is the command that ends the hold. An error also holds the
-    /// start.
+    /// Returns the steps with which an operator can keep the replicas' data, or `None` if the database
+    /// may start. `remove` is the command that ends the hold. If this fails, `check` holds the start.
     async fn way_out(&self, remove: &str) -> anyhow::Result<Option<String>> {
         let (path, load_adapter) = (self.path.clone(), self.load_adapter.clone());
         let record = run_blocking(move || json_file::read(&path)).await;
@@ -130,10 +138,13 @@ impl LeaderGuard {
         let adapter = run_blocking(move || load_adapter()).await?;
         let http = match &*adapter {
             Adapter::Http(http) if http.has_restart_guard() => http,
+            // The guard applies only to a database whose configuration enables it.
             _ => return Ok(None),
         };
         let probes: Vec<_> = peers.iter().map(|peer| http.peer_data(peer)).collect();
         let found = join_all(probes).await;
+        // A peer that is down does not begin a hold. It does prolong one, because it may return with its
+        // data.
         if !must_hold(&found, self.is_held) {
             return Ok(None);
         }

@@ -1,11 +1,14 @@
-//! Reads and writes the files from which a new supervisor resumes.
+//! Reads and writes the files from which a new supervisor resumes. The *supervisor* is the process that
+//! starts the database and restarts it after a crash, if no other process manager does.
 //!
-//! - `database.json` holds the database's process, the desired state and the settings that recent
-//!   binaries were started with. The supervisor writes it.
-//! - `allowed.json` is the allowlist of binaries that the supervisor may start automatically. The
-//!   daemon writes it.
+//! - `database.json` holds the database's process, whether it should be running, and the *launch* of each
+//!   recent binary: the settings, such as arguments and variables, that it was started with. The
+//!   supervisor writes this file.
+//! - `allowed.json` is the allowlist of binaries that the supervisor may start automatically. The daemon
+//!   writes this file.
 //!
-//! A plan is a rolling update or restart. Its rollback needs the settings from before the plan.
+//! The launches are kept because the rollback of a plan must start the old binary with the settings from
+//! before that plan. A database is *adopted* if the supervisor found it running, and did not start it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -20,9 +23,9 @@ use serde::{Deserialize, Serialize};
 use super::protocol::DesiredState;
 use super::settings::SupervisorSettings;
 
-/// Enough to recognize processes that the last few databases left running.
+/// How many session IDs are kept: enough to recognize what the last few database processes left running.
 const SESSIONS_MAX: usize = 8;
-/// Covers the running binary, the previous one, and two that failed.
+/// How many launches are kept: those of the running binary, the previous one, and two that failed.
 const LAUNCHES_MAX: usize = 4;
 
 /// The supervisor's persistent state.
@@ -32,8 +35,8 @@ pub(crate) struct SupervisorState {
     /// The last process that a supervisor started. If `database` differs, it was adopted.
     pub started: Option<ProcessIdentity>,
     pub desired: DesiredState,
-    /// The session IDs of the last few databases. A leftover process in one of them is not reported
-    /// as a foreign database.
+    /// The Unix session IDs of the last few database processes. A child that one of them has left running
+    /// is in such a session, and so is not mistaken for an unrelated database.
     pub sessions: Vec<u32>,
     /// How recent binaries were started, oldest first.
     launches: Vec<LaunchRecord>,
@@ -51,11 +54,11 @@ pub(crate) struct SupervisorState {
 /// The settings that one binary was last started with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct LaunchRecord {
-    /// `None` for a database that was found running.
+    /// The binary's digest, or `None` for an adopted database.
     digest: Option<Digest>,
     launch: Launch,
-    /// The last plan that restarted this binary, and the settings that it ran with before. A
-    /// rollback of that plan restores them.
+    /// The last plan that restarted this binary, and the settings that the binary had before that plan. A
+    /// rollback of the plan restores them.
     #[serde(default)]
     replaced: Option<(PlanId, Launch)>,
 }
@@ -64,8 +67,9 @@ impl SupervisorState {
     /// Loads the previous supervisor's state, and finds the running database even if the state does
     /// not list it. Blocking.
     ///
-    /// After a reboot the recorded processes and the desired state are discarded, so the database
-    /// is started. Fails if it cannot determine whether a database is running.
+    /// After a reboot, the recorded processes are discarded and the desired state is reset to `Up`, so
+    /// the database is started. A damaged file is ignored. Fails if a newer aegis-updates wrote the file,
+    /// or if the running processes cannot be listed.
     pub(crate) fn load(settings: &SupervisorSettings) -> Result<Self, Error> {
         let boot = boot_id()?;
         let stored = match read::<Self>(&Self::path(&settings.data_dir)) {
@@ -89,7 +93,7 @@ impl SupervisorState {
                 boot,
             },
         };
-        // Without that record, the newest launch shows which binary last opened the data.
+        // If `last_binary` was not stored, the newest launch shows which binary last opened the data.
         state.last_binary = state.last_binary.or_else(|| state.launches.last()?.digest);
         if !state.database.is_some_and(ProcessIdentity::is_running) {
             state.database = find_unrecorded_database(settings)
@@ -98,6 +102,7 @@ impl SupervisorState {
         Ok(state)
     }
 
+    /// Records the database's current process, or that there is none, and remembers its session.
     pub(crate) fn set_database(&mut self, identity: Option<ProcessIdentity>) {
         // The database leads its own session, so its PID is also its session ID.
         if let Some(identity) = identity {
@@ -118,7 +123,7 @@ impl SupervisorState {
         Some(replaced.map_or(&record.launch, |(_, launch)| launch))
     }
 
-    /// Returns this binary's record, or else that of the database that was found running.
+    /// Returns this binary's record, or else that of the adopted database.
     fn find_record(&self, digest: &Digest) -> Option<&LaunchRecord> {
         let newest_for = |wanted: Option<&Digest>| {
             let mut newest_first = self.launches.iter().rev();
@@ -131,8 +136,9 @@ impl SupervisorState {
         self.launches.last().map(|record| &record.launch)
     }
 
-    /// Records a start. `plan` is set if a plan started the binary with the current configuration,
-    /// and is `None` after a crash or for a rollback.
+    /// Records that the binary `digest` was started with `launch`. `plan` is set if a plan started it
+    /// with the current configuration, and the binary's earlier settings are then kept for that plan's
+    /// rollback. `plan` is `None` for a start after a crash, and for a rollback.
     pub(crate) fn record_launch(
         &mut self,
         digest: Option<Digest>,
@@ -192,9 +198,9 @@ pub(crate) fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
 
 /// Finds a running database that the state file does not list.
 ///
-/// It must run the installed binary or a stored one, and either have the configured arguments or listen
-/// on the configured port. Either is enough, because the configuration may have changed since the
-/// process started.
+/// The process must run the installed binary, a backup or a download. It must also have the configured
+/// arguments or listen on the configured port. One of those two is enough, because the configuration may
+/// have changed since the process started.
 fn find_unrecorded_database(settings: &SupervisorSettings) -> io::Result<Option<ProcessIdentity>> {
     let installed = settings.install().executable_paths();
     let stores = [&settings.backups, &settings.artifacts];

@@ -1,12 +1,13 @@
 //! The errors of the data checks, which count, copy and restore a database's data around a restart.
 //!
-//! An error means that a fact could not be established, or that a file operation failed. It is
-//! never evidence that data is lost or intact. A *model* is a kind of data, such as `sql`.
+//! A `DataError` means that a fact could not be established, or that a file operation failed. It is never
+//! evidence that data is lost or intact. A *model* is a kind of data, such as `sql`.
 
 use serde::{Deserialize, Serialize};
 
 use super::copy::CopyId;
 
+/// Why a step of the data checks has failed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum DataError {
     #[error("the database did not respond: {detail}")]
@@ -24,12 +25,14 @@ pub enum DataError {
     LoginRefused,
     #[error("the database has no routes that count its data")]
     NotCountable,
+    /// A check before the copy found too little free disk space.
     #[error(
         "the data directory needs {} MiB of free space for copies, and has {} MiB. Free some, or delete a copy \
          that `aegis-updates node copies NODE` lists",
         .needed_bytes.div_ceil(1 << 20), .free_bytes >> 20
     )]
     NoRoom { needed_bytes: u64, free_bytes: u64 },
+    /// A write has failed because the disk is full.
     #[error("{detail}")]
     DiskFull { detail: String },
     /// There is too little memory to run a second database on a copy of the data.
@@ -49,7 +52,7 @@ pub enum DataError {
         "the exported secrets cannot be decrypted, because the key {key_file} is missing or does not match"
     )]
     ExportKeyLost { key_file: String },
-    /// An I/O error, or the helper process was killed.
+    /// Any other failure, such as an I/O error or a root helper that was killed.
     #[error("{detail}")]
     Failed { detail: String },
 }
@@ -63,18 +66,22 @@ pub enum DataError {
 pub enum WrongState {
     #[error("no restart is in progress")]
     NoRestart,
+    /// The host has recorded no decision on what to copy and restore while the database is down.
     #[error("no decision is pending")]
     NoDecision,
     #[error("no binary has been started")]
     NotStarted,
+    /// The restart has no copy of the files that the last verified binary left.
     #[error("the restart has no copy")]
     NoOriginCopy,
     #[error("no process is known to hold the secrets")]
     NoHolder,
+    /// The caller tried to end an inquiry into whether secrets were lost, but none is open.
     #[error("no loss of secrets is in doubt")]
     NoInquiry,
     #[error("no import is due")]
     NoImportDue,
+    /// The secrets of a process that has exited must first be imported, or their loss must be settled.
     #[error("the secrets of an earlier process are still due")]
     MemoryOwed,
 }
@@ -116,8 +123,8 @@ impl DataError {
         matches!(self, Self::NoRoom { .. } | Self::DiskFull { .. })
     }
 
-    /// Returns the error for a sealed vault, whose secrets can be neither read nor written until an
-    /// operator unseals it.
+    /// Returns the error for a sealed vault. The vault is Aegis's secret store, and can be neither read
+    /// nor written until an operator unseals it.
     pub fn sealed() -> Self {
         let detail = "the vault is sealed".to_owned();
         Self::BadResponse { detail }

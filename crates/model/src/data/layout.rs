@@ -12,22 +12,21 @@ pub struct Layout {
     /// The models whose files are known, so that each can be restored from a copy without the
     /// others.
     pub restorable: BTreeSet<String>,
-    /// The models that `--accept-loss other-files` also covers. That option is for files that
-    /// belong to no known model, and a host that does not know these models puts their files in
-    /// that group.
+    /// The models that `--accept-loss other-files` also covers. That value accepts the loss of files that
+    /// belong to no known model. A host that does not know the models in this set treats their files as
+    /// such files, so the same consent must cover them on a host that does know them.
     pub in_other_files: BTreeSet<String>,
-    /// The models that are assumed to exist only in memory. A restart loses them, unless trying it
-    /// on a copy of the data shows otherwise.
+    /// The models that are assumed to exist only in memory. The checks expect a restart to lose them,
+    /// unless a trial of the new binary on a copy of the data finds their records.
     pub in_memory: BTreeSet<String>,
     /// The models whose records can be listed and hashed, so that values are compared as well as
     /// counts.
     pub hashable: BTreeSet<String>,
-    /// The models that can be exported in a form that every version reads. A rollback converts them
-    /// if the old binary cannot read the new one's files.
+    /// The models that can be exported in a form that every version reads. If the old binary cannot read
+    /// the new binary's files, a rollback converts these models through such an export.
     pub convertible: BTreeSet<String>,
-    /// The running database saves at known intervals, and its stop saves nothing that such a save
-    /// would not. A record that is missing from the files after a save would therefore be lost by a
-    /// restart.
+    /// Whether the running database saves at known intervals, and saves nothing more when it stops. If
+    /// so, a record that the files still lack after a periodic save would be lost by a restart.
     pub saves_regularly: bool,
 }
 

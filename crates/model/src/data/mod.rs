@@ -6,14 +6,15 @@
 //!
 //! | Module | Contents |
 //! |---|---|
-//! | `task`, `start` | The request to check a restart, and the permission that results |
+//! | `task`, `start` | The request to check a restart, and the decision to start a binary, with any restores |
 //! | `reading`, `fingerprint` | Record counts and hashes, by *model*: a kind of data such as `sql` |
 //! | `layout`, `other_files` | How the models are stored, and the files that belong to none |
-//! | `trial`, `timing` | Runs of binaries on a scratch copy, and the times that they measure |
-//! | `exit_files` | What the files show about a process that has exited |
+//! | `trial`, `timing` | Runs of binaries on a scratch copy, and the durations measured in them |
+//! | `exit_files` | What the data files show about a database process that has exited |
 //! | `copy` | The saved copies of the data directory |
 //! | `carry` | The export and import of what a restart forgets, such as secrets |
-//! | `fence`, `shut_out` | The period in which clients are kept out, and why it may be prolonged |
+//! | `fence`, `shut_out` | The period in which clients are kept out, and why it can outlast a failed restart |
+//! | `table_gaps` | By how many rows a node's SQL tables differ from its peers' after an outage |
 //! | `reasons`, `error`, `status` | Refusals, findings, errors and losses, as an operator sees them |
 
 pub mod carry;

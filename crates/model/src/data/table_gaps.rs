@@ -1,4 +1,8 @@
-//! The tables in which a node has differed from its peers since an outage.
+//! Describes by how many rows a node's SQL tables differ from its peers' after an outage.
+//!
+//! The peers replicate their SQL writes to the node, and it misses those that they send while it is down.
+//! A *gap* is the resulting difference in one table's row count. The host reports the gaps to the
+//! operator.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,6 +22,7 @@ impl TableGaps {
         self.0.is_empty()
     }
 
+    /// Whether any table has fewer rows on this node than on its peers.
     pub fn lacks_rows(&self) -> bool {
         self.0.values().any(|rows| *rows < 0)
     }

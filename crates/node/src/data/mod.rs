@@ -1,15 +1,17 @@
-//! What happens to a node's data when its database restarts. `docs/internals/data-checks.md` states
-//! the rules.
+//! The *data checks*, which keep a restart of the database from losing data. A host counts the records,
+//! tries the new binary on a scratch copy (a *trial*), copies the files, and counts again after the
+//! restart. `docs/internals/data-checks.md` states the rules.
 //!
 //! Each layer imports only the ones before it, which `tests/docs/layers.rs` checks:
 //!
-//! 1. The model crate's `data`: readings, copies, trials, and the reasons and findings for an operator.
-//! 2. `records`: the durable state, and its transitions.
+//! 1. `data` in the `model` crate: the types for record counts, copies and trials, and the refusals and
+//!    findings that an operator sees.
+//! 2. `records`: the state that the host stores on disk for these checks, and its transitions.
 //! 3. `evidence`: what counts and trials show about the data.
 //! 4. `decision`: pure functions that choose between a start, a restore and a refusal, and that judge
 //!    the result.
-//! 5. `procedure`: the steps. They gather the facts and carry out each decision through
-//!    `host::DataHost`, so the daemon and the simulation run the same code.
+//! 5. `procedure`: the steps that gather the facts and carry out each decision. They do all I/O through
+//!    the trait `host::DataHost`, so the daemon and the simulation run the same code.
 
 mod decision;
 mod evidence;

@@ -1,12 +1,18 @@
-//! The steps that take a node out of rotation before its binary is swapped: `Draining`, `Flushing`
-//! and `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
+//! The steps that take a node out of rotation before its binary is swapped: `Draining`, `Flushing` and
+//! `BackingUp`. Also `Drained`, in which a node waits during an operator's drain.
 //!
-//! These steps precede the swap, so a failure returns the node to rotation unchanged (a revert). A
-//! database that is down is neither drained nor flushed. Each step consists of parts (see `part`).
+//! `Work` is the ledger's record of the intent that the host is carrying out. Each `drive_` function
+//! advances it within one step, which consists of numbered *parts* (see `part`). The work ends with its
+//! *answer*, the result that the host reports to the cluster. These steps precede the swap, so a failure
+//! returns the node to rotation unchanged (a *revert*). A database that is down is neither drained nor
+//! flushed.
 //!
 //! An *export* saves what the database holds only in memory, such as its secrets, so that the next
-//! process can import it. An update leaves that to the data checks (`data_checks`). An operator's
-//! drain, which usually precedes a reboot, and the restore of a database backup export here.
+//! process can import it. An update leaves that to the data checks (`data_checks`). An operator's drain,
+//! which usually precedes a reboot, and the restore of a database backup export in `Draining`.
+//!
+//! A failure is a *refusal* (`is_refusal`) if the host found it unsafe to continue: the stop would lose
+//! data that the operator has not accepted, or a primary could not hand its role to a replica.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::failure::Class;
@@ -30,9 +36,9 @@ use super::work::answer_if_satisfied;
 use super::{data_checks, failure, probes, reports, revert, work};
 use crate::data::procedure::RebootNote;
 
-/// Takes the node out of rotation: fails readiness, waits up to `drain_grace`
-/// for load balancers to notice, drains, and waits for client connections to close. An
-/// operator's drain or a restore then checks what a stop would lose, and exports the secrets.
+/// Takes the node out of rotation: reports it as not ready, waits up to `drain_grace` for load balancers
+/// to notice, runs the drain action, and waits for client connections to close. An operator's drain or a
+/// restore then checks what a stop would lose, and exports the secrets.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -66,7 +72,8 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
                 timeout: deadlines.drain,
             })
         }
-        // These modes do not wait for open connections.
+        // The plan aborts the requests in flight, or lets the database hand them to its next process, so
+        // there is no need to wait for open connections.
         DrainPart::AwaitClients
             if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) =>
         {
@@ -76,6 +83,7 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
             only_running: context.skips(work, BalancerWait::Drain),
             timeout: deadlines.drain,
         }),
+        // With `for_reboot`, the flush action checks what a stop would lose, and makes the export.
         DrainPart::Export if exports_in_drain(work) => context.run_for_work(Effect::Flush {
             timeout: deadlines.flush,
             hands_over_work: false,
@@ -90,8 +98,9 @@ fn exports_in_drain(work: &Work) -> bool {
     work.intent.goal == Goal::Drain || work.intent.backup_to_restore.is_some()
 }
 
-/// Reports what a reboot keeps and loses. Before clients return, the data checks must then import the
-/// export, and replay any writes from peers that were stored in the meantime.
+/// Handles a completed export, and reports what a reboot keeps and loses. It also marks the data as
+/// unverified, so that the data checks run before clients return. They import the export, and replay any
+/// writes from peers that were stored in the meantime.
 pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
     context.ledger.data.is_unverified = true;
     context.ledger.data.holds_writes |= outcome.protection.holds_writes;
@@ -100,12 +109,14 @@ pub(super) fn export_done(context: &mut StepContext, outcome: &DataOutcome) {
     }
 }
 
-/// Reports the failure, because the drain of an unhealthy database continues without its export.
+/// Reports a failed export as a note. The drain of an unhealthy database, or one for a rollback,
+/// continues without the export, so the operator would otherwise not learn of the failure.
 pub(super) fn export_failed(context: &mut StepContext, failure: &Failure) {
-    // A refusal fails the work, which reports it.
+    // A refusal needs no note, because it fails the work and is reported as the reason.
     if failure.is_refusal {
         return;
     }
+    // This stop is for the restore of a backup, so the note must not mention a reboot.
     if context.work().is_some_and(Work::is_rollback) {
         return report_notes(context, vec![NodeFinding::notice(&failure.detail)], None);
     }
@@ -134,6 +145,7 @@ pub(super) fn report_unless_accepted(context: &mut StepContext, lost: LostData) 
     reports::report(context, report);
 }
 
+/// Reports `notes` to the cluster. `outlook` states whether a reboot would keep the data.
 fn report_notes(context: &mut StepContext, notes: Vec<NodeFinding>, outlook: Option<Outlook>) {
     reports::report(context, Report::data(notes, false));
     reports::attach_outlook(context, outlook);
@@ -160,7 +172,8 @@ fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failur
     {
         return context.next_part();
     }
-    // A database that hangs still holds the data that its stop would lose.
+    // The stop would lose data without consent. Fail even if the database is unhealthy, because a hung
+    // database still holds that data.
     if failure.is_refusal && DrainPart::from(work.progress.part) == DrainPart::Export {
         return failure::fail_with_effect_error(
             context,
@@ -172,11 +185,12 @@ fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failur
     handle_tolerable_failure(context, work, failure, Step::Draining, Class::DrainFailed)
 }
 
-/// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
-/// is a rollback. Otherwise a broken database could block its own replacement.
+/// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this is a
+/// rollback, because a broken database must not block its own replacement.
 ///
-/// A refusal means that a required handover failed, and is never ignored while the database
-/// responds. A leader that restarts without its newest data would overwrite its replicas.
+/// A refusal here means that the database is a primary and could not hand that role over. It is never
+/// ignored while the database responds, because a primary that restarts without its newest data would
+/// overwrite its replicas.
 fn handle_tolerable_failure(
     context: &mut StepContext,
     work: &Work,
@@ -222,7 +236,9 @@ pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &Hea
     }
 }
 
-/// Prepares any files that are still missing (usually none) and starts the data protection.
+/// Runs the last step before the swap. It prepares any binary that is still missing (usually none). It
+/// then runs `protect_data`, the data checks' work before the stop, and retries that after a temporary
+/// error.
 pub(super) fn drive_backing_up(
     context: &mut StepContext,
     work: &Work,
@@ -237,11 +253,11 @@ pub(super) fn drive_backing_up(
     }
 }
 
-/// Saves the rollback target and writes the new binary beside the install path.
-/// Returns `None` when both are in place.
+/// Saves the binary that a rollback would return to (the rollback target), and writes the new binary
+/// beside the install path. Returns `None` when both are in place.
 ///
-/// Copying large files is slow, so an update first does this while the node still serves. It is
-/// repeated in `BackingUp` if the daemon has restarted since.
+/// Copying large files is slow, so an update first calls this while the node still serves. The call in
+/// `BackingUp` has work to do only if the daemon has restarted since.
 pub(super) fn prepare_files(
     context: &mut StepContext,
     work: &Work,
@@ -294,11 +310,12 @@ pub(super) fn prepare(context: &mut StepContext, work: &Work, target_digest: Dig
     })
 }
 
-/// Probes again before disrupting a node whose rollback was granted because it was unhealthy.
-/// Returns `Some` if the node has recovered or a newer probe is needed.
+/// Before a rollback that was granted because the node was unhealthy, checks that the node still needs
+/// it. Reverts if the node has recovered, and waits if there is no recent probe. Returns `None` if the
+/// work may continue.
 ///
-/// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node
-/// could take down too many.
+/// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node could take
+/// down too many.
 pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Option<Flow> {
     if !matches!(
         work.intent.goal,
@@ -316,19 +333,21 @@ pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Opt
         .map(|answer| revert::revert_and_answer(context, answer))
 }
 
-/// Reverts if the database is the primary of its replication group and must hand that role over before
-/// it stops. It may have been down during the drain, or have been promoted since. The leader then
-/// assigns the work again, which repeats the drain. Returns `None` if the swap may proceed.
+/// Reverts if the database is still the primary of its replication group, and must hand that role over
+/// before it stops. The drain normally does the handover, but the database may have been down then, or
+/// have been promoted since. After the revert, the Raft leader grants the update again, which repeats the
+/// drain. Returns `None` if the swap may proceed.
 pub(super) fn revert_if_leading(context: &mut StepContext, work: &Work) -> Option<Flow> {
     let probe = context.memory.probe.as_ref()?;
     let replication = probe.replication.as_ref()?;
     let handover = replication.group.handover.as_ref()?;
-    // A hard fork stops every member, so there is no successor either.
+    // No handover is possible if the database has no replica, or in a hard fork, which stops every
+    // member.
     let has_no_successor = work.intent.hard_fork || handover.is_alone;
     if has_no_successor || !replication.is_leader {
         return None;
     }
-    // An older probe may precede the handover.
+    // A probe from before this step may also precede the handover, so wait for a new one.
     if probe.at_ms < work.since_ms {
         context.request_probe();
         return Some(Flow::Wait);

@@ -1,7 +1,14 @@
-//! The parts (substeps) of each phase of a host's work. The ledger records the part that runs next,
-//! so that the daemon resumes there after a crash.
+//! The parts (substeps) of a host's work on an intent, such as an update.
 //!
-//! The numbers are a stored format: a daemon may be upgraded in the middle of any phase.
+//! The work passes through *phases*: `Accepted`, then steps such as `Staging`, `Draining` and `Swapping`,
+//! or `Reverting` if it is undone. Each phase has its own enum of parts below. The ledger records the
+//! part that runs next, so that the daemon resumes there after a crash.
+//!
+//! The numbers of the parts are stored in the ledger, and must not change: the daemon may be upgraded in
+//! the middle of any phase.
+//!
+//! To *prepare* a binary is to write it beside the install path, and to *swap* is to rename it onto that
+//! path. To *undrain* is to reverse the drain, so that the database can serve clients again.
 
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +22,7 @@ pub struct Progress {
     /// Failed attempts at that part.
     #[serde(rename = "tries")]
     pub failed_attempts: u32,
-    /// The latest failure of that part, until the step has handled it.
+    /// The latest failure of that part, until the phase's code has handled it.
     pub failure: Option<Failure>,
 }
 
@@ -30,7 +37,8 @@ impl Progress {
     }
 }
 
-/// The stored form of a part. The phase, which is stored beside it, determines its enum.
+/// The stored number of a part. The phase, which is stored beside it, determines which enum it belongs
+/// to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Part(u8);
@@ -44,7 +52,8 @@ impl Part {
     }
 }
 
-/// Defines enums that convert to and from `Part`. A number past the end reads as the last part.
+/// Defines enums that convert to and from `Part`. The variant after the semicolon is the last part, and
+/// any unknown number converts to it.
 macro_rules! parts {
     ($(
         $(#[$doc:meta])*
@@ -76,14 +85,15 @@ macro_rules! parts {
 }
 
 parts! {
-    /// The parts of `Staging`.
+    /// The parts of `Staging`: check the node, download the binary, and try it on a copy of the data.
     pub(super) StagingPart { Preflight = 0, Fetch = 1, Rehearse = 2; Done = 3 }
 
-    /// The parts of `Accepted` and `BackingUp`. If no backup is needed, `BackUp` prepares the new
-    /// binary instead.
+    /// The parts of `Accepted` and `BackingUp`: save the old binary for a rollback, and prepare the new
+    /// one. If no backup is needed, the `BackUp` part already prepares the new binary.
     pub(super) FilesPart { BackUp = 0, Prepare = 1; Done = 2 }
 
-    /// The parts of `Draining`. Only an operator's drain has an `Export`.
+    /// The parts of `Draining`. `Export` saves the secrets that a stop would erase. It runs only in an
+    /// operator's drain, and before the restore of a database backup.
     pub(super) DrainPart { Drain = 0, AwaitClients = 1, Export = 2; Done = 3 }
 
     /// The parts of `Flushing`.
@@ -92,23 +102,28 @@ parts! {
     /// The parts of `Swapping`.
     pub(super) SwapPart { VerifyFile = 0, Rename = 1; Done = 2 }
 
-    /// The parts of `Restarting`.
+    /// The parts of `Restarting`. `AskPeers` records when the peers last saw the stopped database, so
+    /// that `Rejoining` can tell when they have seen the new process.
     pub(super) RestartPart { Stop = 0, AskPeers = 1, Start = 2; Done = 3 }
 
-    /// The parts of `Rejoining`.
+    /// The parts of `Rejoining`. `AwaitPeers` waits until the database has rejoined its peers, and
+    /// `Settle` gives load balancers time to notice that the node is ready.
     pub(super) RejoinPart { AwaitPeers = 0, Undrain = 1; Settle = 2 }
 
-    /// The parts of `Soaking`.
+    /// The parts of `Soaking`, in which the updated node serves and must stay healthy for a while.
     pub(super) SoakPart { Check = 0; Done = 1 }
 
-    /// The parts of `Reverting`.
+    /// The parts of `Reverting`. `Prepare` and `Swap` reinstall the running binary, if the work has
+    /// replaced it.
     pub(super) RevertPart { Prepare = 0, Swap = 1, ResumeSupervisor = 2, RemovePrepared = 3, Undrain = 4; Done = 5 }
 
-    /// The parts of a restore outside a plan. The swap precedes the stop, so that a process manager
-    /// that restarts the database immediately runs the restored binary.
+    /// The parts of a *restore*, in which the host returns an unhealthy database to an earlier binary
+    /// outside a plan. The swap precedes the stop, so that a process manager that restarts the database
+    /// immediately runs the restored binary.
     pub RestorePart { Prepare = 0, Swap = 1, Stop = 2; Start = 3 }
 
-    /// The parts of undoing an abandoned restore.
+    /// The parts of undoing such a restore after it was abandoned: they reinstall the binary that it
+    /// replaced.
     pub UndoPart { Prepare = 0, Swap = 1; Done = 2 }
 }
 

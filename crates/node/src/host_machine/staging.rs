@@ -1,8 +1,10 @@
-//! The `Staging` step: run the preflight checks, report the rollback target, download and verify
-//! the new binary, and rehearse it on a copy of the data if the plan asks for that.
+//! The `Staging` step: run the preflight checks, report the binary that a rollback would return to (the
+//! *rollback target*), download and verify the new binary (the *target*), and rehearse it on a copy of
+//! the data if the plan asks for that.
 //!
-//! Staging does not disrupt the database, so it needs no permit from the leader. It ends through
-//! `revert_and_answer`, which leaves the node in rotation and reports the result.
+//! `Work` is the ledger's record of the intent that the host is carrying out. Staging does not disrupt
+//! the database, so it needs no permit from the leader. It ends through `revert_and_answer`, which leaves
+//! the node in rotation and reports the result to the cluster.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -23,8 +25,8 @@ use super::{data_checks, failure, fallback, probes, reports, revert};
 /// How long to wait for the installed binary's digest, which takes time to compute after the daemon
 /// starts.
 const INSTALLED_DIGEST_TIMEOUT: Millis = Millis(30_000);
-/// The retry delay doubles from one second up to this limit. An origin that restarts is retried
-/// soon, and one that is down is not polled every second by every host.
+/// The delay between download attempts doubles from one second up to this limit. A download server that
+/// restarts is thus retried soon, and one that is down is not polled every second by every host.
 const BACKOFF_MAX: Millis = Millis(60_000);
 
 impl super::Ledger {
@@ -80,10 +82,12 @@ fn preflight(
         context.request_probe();
         return Flow::Wait;
     }
-    // The daemon could not verify the next process either.
+    // The database serves clients but refuses the daemon's probes, so the daemon could not verify it
+    // after a restart either.
     if probes::serves_unobserved(context, probe) {
         return refuse(context, probe.describe());
     }
+    // The process manager would start another file than the one that an update replaces.
     if let Some(detail) = probe.manager.other_program.clone() {
         return refuse(context, detail);
     }
@@ -97,10 +101,13 @@ fn preflight(
     if let Some(detail) = find_outside_change(work, probe, allow_drift) {
         return refuse(context, detail);
     }
+    // A replicated database can report the oldest version that its group accepts. Refuse an older target.
     if let Some(flow) = fallback::refuse_old_version(context, work, Step::Staging, target) {
         return flow;
     }
-    // There must be a binary to roll back to. One that may have lost data is the last choice.
+    // There must be a binary to roll back to. Prefer the healthy running binary, unless its data has not
+    // been verified since a restart. It may then have lost data, so prefer the last binary known to be
+    // good.
     let (healthy, last_good) = (
         probe.healthy_binary(),
         context.ledger.binaries.last_good.clone(),
@@ -125,8 +132,10 @@ fn refuse(context: &mut StepContext, detail: String) -> Flow {
     failure::fail(context, Step::Staging, Class::StagingFailed, detail)
 }
 
-/// Describes a change made outside aegis-updates that a restart would override, or that a rollback could
-/// not undo (drift).
+/// Returns the reason to refuse staging because of a change made outside aegis-updates, if there is one.
+/// *Drift* is a change to the binary or its settings that a restart would override, or that a rollback
+/// could not undo. `--allow-drift` permits drift, but not the restart of a database that an operator has
+/// stopped.
 fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> Option<String> {
     let manager = &probe.manager;
     let installed = probe.database.installed;
@@ -141,8 +150,9 @@ fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> O
             running.short(),
         ));
     }
-    // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
-    // may have caused the stop. Both rollbacks and restart plans stage without a URL.
+    // Do not restart a database that an operator stopped. A rollback is exempt, because a plan may have
+    // caused the stop. Only rollbacks and restart plans stage without a URL, which identifies a rollback
+    // here.
     let is_rollback =
         matches!(work.intent.goal, Goal::Stage { url: None, .. }) && !work.intent.restart;
     if manager.stopped_by_operator && probe.is_down() && !is_rollback {
@@ -151,7 +161,7 @@ fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> O
             manager.name
         ));
     }
-    // A process manager that cannot be queried may hide such a change.
+    // If the process manager cannot be queried, a change cannot be ruled out.
     if let Some(error) = &manager.query_error {
         return Some(error.clone());
     }
@@ -159,7 +169,9 @@ fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> O
     Some(format!("{drift}; fix this or add `--allow-drift`"))
 }
 
-/// Decides, after the preflight checks, whether the target still has to be fetched.
+/// Continues after the preflight checks with the download, or with the rehearsal if no download is
+/// needed. Ends staging if the node already runs the target, and fails if that binary reports another
+/// version.
 fn choose_next_part(
     context: &mut StepContext,
     work: &Work,
@@ -167,8 +179,8 @@ fn choose_next_part(
     target: &Binary,
 ) -> Flow {
     let observed = &probe.database;
-    // A restart plan keeps the current binary, so there is nothing to download. Nor is there for a
-    // node that runs the target but is not verified, and so is restarted as well.
+    // Two cases need a restart but no download: a restart plan, which keeps the current binary, and a
+    // node that already runs the target but whose data has not been verified.
     let is_unverified_target = probe.serves(target) && data_checks::is_comparison_due(context);
     if work.intent.restart || is_unverified_target {
         context.update_work(|work| work.progress.part = StagingPart::Rehearse.into());
@@ -189,8 +201,8 @@ fn choose_next_part(
     Flow::Continue
 }
 
-/// Downloads the target, or checks the saved copy if there is no URL. Transient failures are
-/// retried until the staging timeout.
+/// Downloads the target or, if there is no URL, checks this host's backup of that binary. Transient
+/// failures are retried up to `staging_retries` times, within the staging timeout.
 fn fetch(
     context: &mut StepContext,
     work: &Work,
@@ -242,9 +254,9 @@ fn fail_staging(context: &mut StepContext, failure: &Failure) -> Flow {
     failure::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
 }
 
-/// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do
-/// not retry together. The jitter is a hash of the node, generation and attempt, which keeps
-/// the machine deterministic.
+/// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do not retry
+/// together. The jitter is a hash of the node, generation and attempt, because the host's decisions must
+/// be deterministic.
 fn backoff_ms(context: &StepContext, work: &Work) -> u64 {
     let base_delay_ms = 1_000_u64
         .checked_shl(work.progress.failed_attempts.saturating_sub(1).min(16))

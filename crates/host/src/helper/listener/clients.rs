@@ -1,14 +1,16 @@
 //! Closes the connections that clients opened before a restart, after letting their requests
 //! finish.
 //!
-//! The listener calls this once its firewall rules refuse new connections. The rules alone are not
-//! enough: their reset reaches only the client, and Aegis would wait for the rest of the request
-//! and never exit. The database's own socket is therefore reset.
+//! The *listener* is the helper process that keeps clients out of the database during a restart. It uses
+//! this module once its firewall rules refuse new connections. The rules cannot close an open connection:
+//! a reset that they send reaches only the client, so Aegis would wait for the rest of the request and
+//! never exit. This module therefore resets the database's end of each connection.
 //!
-//! The listener does not see these requests. It infers their progress from the kernel's statistics
-//! for each socket (`Traffic`). A connection pool replaces a connection that was reset while idle,
-//! but a request that crosses the reset fails. A connection is therefore reset when it has been
-//! quiet for a while, or just after a response, when the next request is least likely.
+//! A client's connection pool replaces a connection that was reset while idle, but a request that is in
+//! flight during the reset fails (it is *cut*). A connection is therefore reset when it has been quiet
+//! for a while, or just after a response, when the next request is least likely. The listener does not
+//! see the requests, so it infers their progress from the kernel's statistics for each socket
+//! (`Traffic`).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -22,25 +24,27 @@ use tokio::time::{Instant, sleep};
 
 use super::{ListenerSettings, OWN_MARK, POLL_INTERVAL};
 
-/// How long a request may take to finish, and how long the database may then take to abandon it.
+/// How long a request may take to finish before it is cut. `settle` then waits as long again for the
+/// database to close the socket.
 pub(crate) const REQUEST_GRACE: Duration = Duration::from_secs(5);
 /// How long a connection must be silent to count as idle. A shorter silence may be the pause before
 /// a request, or within a response.
 const QUIET_MS: u32 = 300;
-/// The same for a load balancer. It is shorter, because the node is drained and the balancer sends
-/// no further request.
+/// Replaces `QUIET_MS` for a load balancer's connection. It is shorter, because the node is drained and
+/// the balancer sends no further request.
 const BALANCER_QUIET_MS: u32 = 100;
-/// How long after a response a connection in use is reset. A client that has sent nothing by then
-/// pauses between requests, so the reset is unlikely to cross one.
+/// How long a connection that is never idle must be silent after a response, before it is reset. A client
+/// that has sent nothing by then pauses between requests, so the reset is unlikely to cut one.
 const PAUSE_MS: u32 = 4;
-/// Up to this many segments may be a TLS handshake, which a request follows at once.
+/// A connection that has received at most this many TCP segments may have done only its TLS handshake.
+/// Its first request is then about to follow, so the handshake must not count as a finished request.
 const HANDSHAKE_SEGMENTS: u32 = 4;
 
 /// The clients' connections to the database, while one restart closes them.
 pub(crate) struct Clients<'a> {
     settings: &'a ListenerSettings,
-    /// The sockets that were reset, or whose reset failed during a request. `settle` waits for
-    /// them.
+    /// The inodes of the sockets that were reset, or whose reset failed during a request. `settle` waits
+    /// until the database has closed them.
     inodes: Vec<u64>,
     /// A reset was attempted while a request may have been running.
     has_cut_request: bool,
@@ -65,19 +69,20 @@ impl<'a> Clients<'a> {
         // The traffic of each connection when this loop first saw it.
         let mut first_seen = BTreeMap::new();
         loop {
-            // Handshakes and pauses are awaited only at first, because a client without pauses must
-            // not keep all others waiting.
+            // For the first `QUIET_MS`, also wait for TCP handshakes to complete, and for each client to
+            // pause after a response. Later, any response allows the reset, because a client that never
+            // pauses would otherwise delay the restart for all of `grace`.
             let is_early = began.elapsed() < grace.min(Duration::from_millis(QUIET_MS.into()));
             let pause_ms = if is_early { PAUSE_MS } else { 0 };
             let mut is_waiting = is_early && !self.connections(StateFlags::SYN_RECV)?.is_empty();
             for socket in self.connections(StateFlags::ESTABLISHED | StateFlags::CLOSE_WAIT)? {
                 let is_balancer = self.settings.balancers.contains(&socket.remote().ip());
-                // If the statistics do not show whether a request or a response came last, the
-                // database's activity decides.
+                // If the statistics do not show whether a request or a response came last, assume that a
+                // request is running as long as the database uses the CPU.
                 let is_busy = !is_balancer
                     && socket.traffic().is_some_and(Traffic::is_ambiguous)
                     && self.is_server_busy(&socket);
-                // That check takes time, and the reset must rest on current statistics.
+                // `is_server_busy` takes time, so read the statistics again before deciding on the reset.
                 let socket = socket.refreshed();
                 let traffic = socket.traffic();
                 let first = *first_seen.entry(socket.remote()).or_insert(traffic);
@@ -100,7 +105,8 @@ impl<'a> Clients<'a> {
                         self.inodes.push(socket.inode());
                         return Err(error);
                     }
-                    // The database closes an idle connection when it stops.
+                    // The reset of an idle connection may fail, because the database closes it when it
+                    // stops.
                     Err(_) => {}
                 }
             }
@@ -111,8 +117,8 @@ impl<'a> Clients<'a> {
         }
     }
 
-    /// Waits until the database has closed the sockets, which Aegis does only after the statement
-    /// that it is executing. Returns whether a request may still be running.
+    /// Waits up to `REQUEST_GRACE` until the database has closed the reset sockets. Aegis closes one only
+    /// after it has finished that socket's statement. Returns whether a request may still be running.
     pub(crate) async fn settle(self) -> bool {
         let deadline = Instant::now() + REQUEST_GRACE;
         if self.inodes.is_empty() {
@@ -131,8 +137,8 @@ impl<'a> Clients<'a> {
         owner.is_err() && self.has_cut_request
     }
 
-    /// Whether the process that holds `socket` is computing. If it cannot be found, it counts as
-    /// busy.
+    /// Whether the database, which holds `socket`, is using the CPU. Returns `true` if its process cannot
+    /// be found.
     fn is_server_busy(&mut self, socket: &Socket) -> bool {
         block_in_place(|| {
             self.server = self
@@ -142,7 +148,8 @@ impl<'a> Clients<'a> {
         })
     }
 
-    /// Lists the database's sockets in these states, except those of the daemon and the listener.
+    /// Lists the database's connections in these TCP states. It omits the daemon's, which come from the
+    /// address `fence_source`, and the listener's own sockets, which have the socket mark `OWN_MARK`.
     fn connections(&self, states: StateFlags) -> io::Result<Vec<Socket>> {
         let mut sockets = block_in_place(|| tcp::sockets(states))?;
         sockets.retain(|socket| {
@@ -164,10 +171,11 @@ const fn is_quiet(traffic: Traffic, for_ms: u32) -> bool {
     traffic.unacknowledged_bytes == 0 && traffic.sent_ago_ms >= for_ms
 }
 
-/// Whether a connection with no request in progress has finished one since `first`, and has then
-/// paused for `pause_ms`.
+/// Whether a connection has completed a request since the statistics `first` were read, and has then
+/// paused for `pause_ms`. The caller has checked that no request is in progress.
 const fn has_just_responded(first: Traffic, now: Traffic, pause_ms: u32) -> bool {
-    // The database needs a moment to become busy with a request that has just arrived.
+    // If the order is unclear, a new request may just have arrived. Wait longer, so that the database has
+    // time to show CPU use for it.
     let pause_ms = if now.is_ambiguous() {
         2 * PAUSE_MS
     } else {

@@ -1,17 +1,18 @@
-//! Takes the listener through the stages of raising the fence for one restart.
+//! Raises the fence for one restart of the database. This code runs in the *listener*, the helper process
+//! that owns the firewall rules and stores the peers' writes while the database is down.
 //!
-//! A *fence* is a period in which no client can write to the database. The daemon relies on it when
-//! it compares record counts, and learns of it from a file (`Control::raise_fence`). That file may
-//! be written only after these steps:
+//! A *fence* is a period in which no client can write to the database. The daemon relies on it when it
+//! compares record counts. The two processes communicate through files (`Control`): the daemon writes an
+//! `Order`, and the listener writes the *fence file* once it has passed through two modes:
 //!
-//! - In `Mode::Closing`, the firewall rules refuse new connections. Running requests get time to
-//!   finish, and their connections are reset.
-//! - In `Mode::Fenced`, the rules block every packet of a client. Any remaining connection is
-//!   reset.
+//! 1. In `Mode::Closing`, the rules refuse new connections. Running requests get time to finish, and
+//!    their connections are then reset. A request that is reset before it finishes is *cut*.
+//! 2. In `Mode::Fenced`, the rules block every packet of a client. Any remaining connection is reset.
 //!
-//! The daemon's `Terms` say who is kept out. `Terms::Except` *admits* one control group, so that
-//! the unit's stop command can reach the database. The file is withdrawn meanwhile. It returns with
-//! the number of admitted packets, from which the daemon sees whether anything could have written.
+//! The order's `Terms` state who is kept out. `Terms::Except` *admits* one control group (cgroup), so
+//! that the stop command of the database's systemd unit can reach the database. The listener removes the
+//! fence file during an admission. Afterwards it writes the file again with the number of admitted
+//! packets, which shows the daemon whether that command could have written anything.
 
 use aegis_updates_node::data::fence::{Mode, Order, Terms};
 use anyhow::Result;
@@ -21,7 +22,8 @@ use super::Listener;
 use super::clients::{Clients, REQUEST_GRACE};
 use super::control::Flag;
 
-/// Lasts from the daemon's order for a restart until the replay of the stored writes starts.
+/// The progress of one fence. It exists from the daemon's order for a restart until the listener starts
+/// to replay the peers' stored writes.
 pub(crate) struct FenceRaiser<'a> {
     listener: &'a Listener,
     stage: Stage<'a>,
@@ -33,15 +35,17 @@ pub(crate) struct FenceRaiser<'a> {
 
 enum Stage<'a> {
     NotStarted,
-    /// The earlier requests have finished or were cut, so the mode may become `Fenced`.
+    /// The clients' requests have finished or were cut, so the mode may become `Fenced`.
     RequestsEnded(Clients<'a>),
-    /// A request could be neither awaited nor cut, so this restart gets no fence. Blocking that
-    /// request's packets would keep the database from ever exiting.
+    /// A request did not finish in time and could not be cut, so this restart gets no fence. Blocking
+    /// that request's packets would keep the database from ever exiting.
     RequestStuck,
+    /// No client can reach the database.
     Raised {
         /// Lets the daemon tell this fence from an earlier one.
         number: u64,
-        /// The rules' total of admitted packets when this fence was raised.
+        /// How many packets the rules had admitted before this fence. The fence file counts only later
+        /// ones.
         admitted_before: u64,
     },
 }
@@ -60,8 +64,8 @@ impl<'a> FenceRaiser<'a> {
         matches!(self.stage, Stage::RequestsEnded(_))
     }
 
-    /// Does the work that is due in `mode`, and applies the order's terms. The main loop calls this in
-    /// every round.
+    /// Moves to the next stage if `mode` allows it, and applies the terms of `order`. The listener's main
+    /// loop calls this in every iteration.
     pub(crate) async fn advance(&mut self, mode: Mode, order: &Order) -> Result<()> {
         let terms = match order {
             Order::Restart(terms) => Some(terms),
@@ -69,7 +73,8 @@ impl<'a> FenceRaiser<'a> {
         };
         self.stage = match (std::mem::replace(&mut self.stage, Stage::NotStarted), mode) {
             _ if !mode.shuts_clients_out() => {
-                // During a restart, this tells the daemon not to wait for a fence.
+                // Clients have access in this mode. If the daemon has ordered a restart, `UNFENCED` tells
+                // it not to wait for a fence.
                 self.listener.control.set(Flag::UNFENCED, terms.is_some())?;
                 Stage::NotStarted
             }
@@ -80,14 +85,16 @@ impl<'a> FenceRaiser<'a> {
         self.apply_terms(terms.unwrap_or(&Terms::Everyone)).await
     }
 
-    /// Resets the last connections, and records the fence for the daemon.
+    /// Resets the last connections, and writes the fence file. During an admission, `apply_terms` writes
+    /// the file later.
     async fn raise(&self, mut clients: Clients<'a>) -> Result<Stage<'a>> {
         let control = &self.listener.control;
-        // A handshake may have completed since `end_requests`. If this fails, `settle` still reports
-        // the request.
+        // A client may have completed its TCP handshake since `end_requests`. A failed reset can be
+        // ignored, because `settle` then reports that the request may still be running.
         let _ = clients.disconnect(Duration::ZERO).await;
-        // Aegis finishes a statement whose client is gone. The fence only excludes new requests, so it
-        // is raised anyway. `CUT` comes first, so that the fence never appears without it.
+        // Aegis finishes a statement even if its client is gone. A fence only excludes new requests, so
+        // it is raised anyway, and `CUT` warns the daemon of that statement. The flag is set first, so
+        // that the daemon never sees the fence file without the warning.
         let may_still_run = clients.settle().await;
         control.set(Flag::CUT, may_still_run)?;
         let mut state = self.listener.state.lock().await;
@@ -117,11 +124,13 @@ impl<'a> FenceRaiser<'a> {
             control.remove("fence")?;
             self.is_admitting = state.rules.admit(group).await.is_ok();
             if self.is_admitting {
-                // Without a confirmation, the daemon times out and withdraws the terms.
+                // The daemon waits for this confirmation. If the admission or this write fails, the
+                // daemon times out and withdraws the terms.
                 let _ = control.confirm_terms(terms);
             }
             return Ok(());
         }
+        // An admission has ended, so write the fence file again.
         if matches!(earlier, Terms::Except(_))
             && let Stage::Raised {
                 number,
@@ -140,7 +149,8 @@ impl<'a> FenceRaiser<'a> {
         Ok(self.listener.control.lower_fence()?)
     }
 
-    /// Ends the clients' own connections, and waits for the writes that the listener is forwarding.
+    /// Closes the clients' direct connections, and waits for the writes that the listener is forwarding
+    /// to the database. If either fails, sets `UNFENCED` so that the daemon does not wait for a fence.
     async fn end_requests(&self) -> Result<Stage<'a>> {
         let mut clients = Clients::of(&self.listener.settings);
         let (disconnected, forwarded) = tokio::join!(

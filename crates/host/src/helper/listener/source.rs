@@ -1,10 +1,13 @@
-//! Tests whether the host's own firewall lets the daemon reach the database from the *fence
-//! source*.
+//! Tests whether the host's own firewall would keep the daemon from its database during a restart.
 //!
-//! During a restart, our firewall rules (the fence) shut every client out, and recognize the daemon
-//! only by that source address. If the host's firewall blocks or rewrites the address, the daemon
-//! cannot verify the restarted database. The daemon therefore runs this test before a restart, and
-//! the listener, which owns the fence, repeats it every second. It needs no privileges.
+//! During a restart, a helper process (the *listener*) shuts every client out with firewall rules (the
+//! *fence*). Those rules let the daemon through because it connects from a reserved local address, the
+//! *fence source*. `fence_source` returns that address, and `FENCE_SOURCE` is its IPv4 form,
+//! 127.174.97.1.
+//!
+//! If the host's own firewall blocks or rewrites the fence source, the daemon cannot verify the restarted
+//! database. The daemon therefore runs this test before a restart, and the listener repeats it every
+//! second. The test needs no privileges.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -15,7 +18,8 @@ use aegis_updates_host_os::{run_blocking, tcp};
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-/// The kernel completes a local handshake without the database's help.
+/// A short timeout is enough, because the kernel completes a local handshake even if the database is
+/// busy.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What the host's firewall does to the daemon's connections to this database.
@@ -39,8 +43,8 @@ fn describe_connections(database: &SocketAddr) -> String {
     format!("connections from {source} to {database}, which aegis-updates needs during a restart")
 }
 
-/// Returns the addresses that the operator must allow. For IPv4 this is the whole /24, because a
-/// replay of stored writes that meets a rate limit also uses the neighboring addresses.
+/// Returns the addresses that the operator must allow. For IPv4 this is the whole /24: if the database
+/// rate-limits the replay of the writes that it missed, the replay also uses neighboring addresses.
 fn range_to_allow(database: &SocketAddr) -> String {
     let [a, b, c, _] = FENCE_SOURCE.octets();
     match fence_source(database.ip()) {
@@ -49,15 +53,17 @@ fn range_to_allow(database: &SocketAddr) -> String {
     }
 }
 
-/// Connects from the fence source, and returns what prevents that, if anything. Returns `None` if
-/// nothing can be concluded, for example because the database is down.
+/// Tests a connection from the fence source to the database. Returns `Ok` if it works, and the obstacle
+/// if the firewall interferes. Returns `None` if the test is inconclusive, for example because the
+/// database is down.
 pub(crate) async fn try_source(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     let server = accepting_socket(database).await?;
     if attempt(database).await?.is_ok() {
         return Some(Ok(()));
     }
-    // A database that restarts or has a full accept queue also fails a connection. The firewall is
-    // blamed only for a second failure, with the same socket accepting before and after it.
+    // A connection also fails if the database is restarting or its accept queue is full. To rule that
+    // out, try again, and trust the result only if the same listening socket could accept connections
+    // both before and after the second attempt.
     let was_accepting = accepting_socket(database).await == Some(server);
     let result = attempt(database).await?;
     let kept_accepting = was_accepting && accepting_socket(database).await == Some(server);
@@ -73,13 +79,14 @@ pub(super) async fn accepting_socket(database: SocketAddr) -> Option<u64> {
     sockets.iter().map(tcp::Socket::inode).min()
 }
 
-/// Makes one connection from the fence source, and checks that the database sees that address.
+/// Makes one connection from the fence source, and checks that the database sees that address. Returns
+/// `None` if the attempt is inconclusive.
 async fn attempt(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     let socket = match database {
         SocketAddr::V4(_) => TcpSocket::new_v4().ok()?,
         SocketAddr::V6(_) => TcpSocket::new_v6().ok()?,
     };
-    // The IPv6 address exists only once a listener has run.
+    // The bind can fail for IPv6, whose fence source exists on this host only once a listener has run.
     socket.bind((fence_source(database.ip()), 0).into()).ok()?;
     let source = socket.local_addr().ok()?;
     let Ok(Ok(_open)) = timeout(CONNECT_TIMEOUT, socket.connect(database)).await else {
@@ -94,6 +101,7 @@ async fn attempt(database: SocketAddr) -> Option<Result<(), Obstacle>> {
     if open.await.ok()?.iter().any(|it| it.remote() == source) {
         return Some(Ok(()));
     }
-    // Our end is connected, but no socket has it as its peer, so the address was rewritten.
+    // No socket has `source` as its remote address. If this end is still connected, the firewall has
+    // rewritten the address. Otherwise the connection has closed, which proves nothing.
     tcp::is_established(source, database).then_some(Err(Obstacle::Translated(database)))
 }

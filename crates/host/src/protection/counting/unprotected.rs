@@ -1,9 +1,9 @@
-//! Finds the data of an Aegis node that the record counts do not protect, so that a plan can tell
-//! the operator about it.
+//! Finds the data of an Aegis node that the record counts do not protect, so that a plan can tell the
+//! operator about it in a `Finding`.
 //!
-//! A *model* is a kind of data that the host can count, such as `sql` or `documents`. A *survey* is
-//! the root helper's examination of the data directory. A file is *unclaimed* if it belongs to no
-//! known model.
+//! A *model* is a kind of data that the host can count, such as `sql` or `documents`. A *survey* is the
+//! root helper's examination of the data directory. A file is *unclaimed* if it belongs to no known
+//! model.
 
 use aegis_updates_host_database::aegis::{OLD_SECRETS, Survey};
 use aegis_updates_model::data::error::DataError;
@@ -20,7 +20,8 @@ impl Session<'_> {
         };
         let (mut forgotten_kinds, survey) =
             tokio::join!(aegis.forgotten(self.site.carries_secrets), self.survey());
-        // If the vault's key is on disk, Aegis itself keeps the secrets, with their old versions.
+        // An export of the secrets omits their old versions (`OLD_SECRETS`). But if the key of the vault,
+        // Aegis's secret store, is on disk, Aegis itself keeps the secrets and their old versions.
         if matches!(&survey, Ok(Some(it)) if it.has_vault_key) {
             forgotten_kinds.retain(|kind| kind != OLD_SECRETS);
         }
@@ -33,8 +34,9 @@ impl Session<'_> {
     }
 }
 
-/// Names the unclaimed files, and the tables that no check may have covered. A failed survey is a
-/// finding too, because the operator would otherwise assume that there are none.
+/// Returns a finding that names the unclaimed files, and the SQL files whose format the survey cannot
+/// read, because they may hold tables that were never counted. A failed survey is a finding too, because
+/// the operator would otherwise assume that no such files exist.
 fn find_unclaimed(survey: Result<Option<Survey>, DataError>) -> Option<Finding> {
     match survey {
         Ok(survey) => {

@@ -2,8 +2,9 @@
 //!
 //! The *fence* is the set of firewall rules with which the *listener* process makes clients wait
 //! during a planned restart. A unit's own command, such as `ExecStop=`, may also connect to the
-//! database. If it waited like a client, the restart would wait with it. The daemon therefore
-//! either admits the command, or makes its connection fail.
+//! database. If the command waited like a client, it would block the restart that it is waiting for. The
+//! daemon therefore either *admits* the command, which lets it through the fence, or resets its
+//! connection. The fence's `Terms` state who is kept out: `Everyone`, or everyone `Except` one cgroup.
 
 use std::io;
 
@@ -22,8 +23,9 @@ impl FenceControl {
     /// Opens the fence for the unit's `ExecStop=` command, which may ask the database to save or to
     /// shut down. Runs just before the stop, and `end_admission` runs after it.
     ///
-    /// The fence stays closed if this restart has already started a binary that is not verified. A
-    /// write to that binary would make its rollback lose data, which needs an operator's consent.
+    /// The fence stays closed if this restart has already started a binary that is not verified yet. If
+    /// the command wrote to that database, a rollback would lose the write, and would then need an
+    /// operator's consent.
     pub(crate) async fn admit_stop_command(&self) {
         if !self.shuts_clients_out() {
             return;
@@ -50,11 +52,12 @@ impl FenceControl {
         }
     }
 
-    /// Resets the connections to the database of the command that the process manager is waiting
-    /// for, such as an `ExecStartPre=`. A background task calls this periodically.
+    /// Finds the command that the process manager is waiting for, such as an `ExecStartPre=`, and resets
+    /// its connections to the database's port. A background task calls this periodically.
     ///
-    /// Without the listener, the closed port would refuse such a connection at once. With it, the
-    /// command waits for the database, whose start waits for the command.
+    /// Normally, the port of a stopped database refuses a connection at once. While the listener runs,
+    /// the connection waits instead. The command then waits for the database, and systemd does not start
+    /// the database until the command has ended.
     pub(crate) async fn unblock_commands(&self) -> Result<(), DataError> {
         let control = self.site.control();
         if !control.is_running() {
@@ -69,7 +72,8 @@ impl FenceControl {
         let Some(command_pid) = self.site.process.awaited_command(blocks_stop).await else {
             return Ok(());
         };
-        // Another node on this machine may use the same port on another address.
+        // Another node on this machine may use the same port on another address, so keep only the
+        // connections to this database's address.
         let state = State::load(&self.site.helper).await?;
         let bind = local_settings(&self.site.address, state.last_launch())
             .await?

@@ -1,8 +1,20 @@
-//! The one task that follows the database's runs between planned restarts (R31).
+//! Watches the database between planned restarts, to detect data loss after a crash, a reboot or a manual
+//! restart. One background task does this in *passes*, about one a second.
 //!
-//! Each pass gathers the facts, asks `due_steps` in the `node` crate what to do, and reports the outbox
-//! after each step. This module adds only the timing. A pass runs every second, and the exit of the
-//! database interrupts it, because the next process overwrites the evidence of a crash.
+//! Each pass gathers facts, asks `due_steps` in the `node` crate which steps (`FollowUp`) are due, and
+//! runs them. This module adds only the timing: each kind of step has a `Pace`, which holds the earliest
+//! time of its next attempt. An exit of the database interrupts the pass, because the next process would
+//! overwrite the files that show what a crash has damaged.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | Run | One process of the database. The stored records *follow* one run, so that its exit is noticed |
+//! | Reading | A count of the database's records. After an exit, the next run is compared with the last reading |
+//! | Carry | The export of the secrets, which Aegis forgets at a restart, and their import into the next run |
+//! | Replacement | A binary that was installed outside a plan. It may skip data files that it cannot read |
+//! | Trial | A test of a binary on a scratch copy of the data |
+//! | Outbox | The stored findings that the ledger does not have yet. A `Delivery` is a batch of them |
+//! | The lock | The lock on the stored records, which a `Session` holds for one step of the data checks |
 
 mod binaries;
 mod pace;
@@ -29,33 +41,40 @@ use super::session::Session;
 use super::state::State;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
-/// The limits of the pause before the check of an exit is repeated. It stays due until the next
-/// process has been counted.
+/// The first pause before a step that handles an exit is repeated. Such a step stays due until the next
+/// run has been counted.
 const EXIT_RETRY_MIN: Duration = Duration::from_millis(50);
+/// The longest pause of a backoff, except in the check of a replacement.
 const RETRY_MAX: Duration = Duration::from_secs(30);
-/// A daemon counts an idle database this long after its start, and then at this interval.
+/// The first reading is taken this long after the daemon's start, and later ones every
+/// `READING_INTERVAL`.
 const FIRST_READING_DELAY: Duration = Duration::from_secs(60);
 const READING_INTERVAL: Duration = Duration::from_secs(600);
-/// The pause after that count is at least this many times as long as the count.
+/// The pause after a reading is at least this many times as long as the reading took.
 const READING_PAUSE_FACTOR: u32 = 1_000;
-/// How often an idle database's tables are compared with the peers'. That takes one request to each peer.
+/// How often the row counts of the SQL tables are compared with the peers', to find missed writes. Each
+/// comparison sends one request to each peer.
 const TABLES_INTERVAL: Duration = Duration::from_secs(60);
-/// The least time between two counts of a replaced binary that skips files.
+/// The least time between two checks of a replacement that is running and skips files.
 const SKIPPED_FILES_INTERVAL: Duration = Duration::from_secs(10);
-/// The least time between two trials of a replaced binary that has not started.
+/// The least time between two checks of any other replacement, such as one that has not started yet.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(600);
+/// The first pause before a failed check of a replacement is repeated.
 const TRIAL_RETRY_MIN: Duration = Duration::from_secs(2);
-/// Once the retries of that check are this far apart, the advice stops waiting for it.
+/// Once the retries of a failed check are this far apart, the replacement counts as examined, so that the
+/// advice to the operator stops waiting for the result (see `record_examined`).
 const TRIAL_GIVE_UP_PAUSE: Duration = Duration::from_secs(8);
-/// The pause after that check is at least this many times as long as the check.
+/// The pause after the check of a replacement is at least this many times as long as the check took.
 const TRIAL_PAUSE_FACTOR: u32 = 20;
-/// How often a step in the background looks whether it must give way.
+/// How often `in_background` checks whether it must cancel its step.
 const PREEMPTION_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The state of the task: the process that it watches, and when each kind of step may run next.
 pub(crate) struct RunMonitor<'a> {
     protector: &'a Protector,
     secrets: SecretsUpkeep<'a>,
-    /// The result of the last pass's probe. A change makes the waiting checks due at once.
+    /// The running and the installed binary, as the last pass took them from the health probe. If they
+    /// change, the steps that depend on them skip their pauses.
     probed: Option<Binaries>,
     /// The process of the followed run, until `note_exit` has handled its exit.
     watched: Option<ProcessIdentity>,
@@ -87,7 +106,8 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
-    /// Runs until it is dropped. `report` returns whether a delivery has reached the ledger.
+    /// Runs passes until the future is dropped. `report` sends findings to the ledger, and returns
+    /// whether they have reached it.
     pub(crate) async fn run<F: Future<Output = bool>>(mut self, report: impl Fn(Delivery) -> F) {
         loop {
             if self.run_pass(&report).await == Wakeup::Exit
@@ -98,6 +118,8 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
+    /// Runs the steps that are due, and reports the outbox after each. Returns early if the database
+    /// exits.
     async fn run_pass<F: Future<Output = bool>>(
         &mut self,
         report: impl Fn(Delivery) -> F,
@@ -107,7 +129,8 @@ impl<'a> RunMonitor<'a> {
         };
         self.watched = followed_process(&state).or(self.watched);
         if state.was_daemon_stopped && self.watched.is_some() {
-            // The next pass repeats this if it fails.
+            // The flag shows that the last daemon was stopped cleanly, so that a reboot since then was no
+            // power cut. Clear it now that the database is seen running. The next pass retries a failure.
             let _ = self.protector.state_file.record_daemon_stop(false).await;
         }
         for step in self.choose_steps(&state).await {
@@ -122,6 +145,8 @@ impl<'a> RunMonitor<'a> {
         Wakeup::Done
     }
 
+    /// Gathers the facts, and returns the steps that are due. It also ends the pauses that no longer
+    /// apply.
     async fn choose_steps(&mut self, state: &State) -> Vec<FollowUp> {
         let protector = self.protector;
         if followed_process(state).is_some() {
@@ -149,7 +174,8 @@ impl<'a> RunMonitor<'a> {
             carry: carry.ok().flatten(),
         };
         let steps = due_steps(&state.records, &facts);
-        // This makes the comparison due as soon as a plan or an outage has ended.
+        // No comparison is possible during a plan or an outage. Clear its pause, so that it runs as soon
+        // as the plan or the outage has ended.
         if !steps.contains(&FollowUp::CompareTables) {
             self.tables_pace = Pace::default();
         }
@@ -182,6 +208,7 @@ impl<'a> RunMonitor<'a> {
         self.carry_pace.back_off(PASS_INTERVAL * 2, RETRY_MAX);
     }
 
+    /// Takes a new reading if one is due, so that the next exit is judged against recent counts.
     async fn refresh_reading(&mut self) {
         if !self.reading_pace.is_due() {
             return;
@@ -196,6 +223,7 @@ impl<'a> RunMonitor<'a> {
         self.reading_pace.pause(pause);
     }
 
+    /// Compares the SQL tables with the peers', if that is due.
     async fn compare_tables(&mut self) {
         if !self.tables_pace.is_due() {
             return;
@@ -210,6 +238,8 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
+    /// Checks whether a replacement can read the data, if that is due. The check is skipped while a plan
+    /// has work for this node. The binaries count as examined unless the check will soon be retried.
     async fn check_replacement(&mut self, step: FollowUp) {
         if has_work(self.protector) {
             return self.record_examined();
@@ -239,7 +269,8 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
-    /// A running binary that skips files can overwrite them at any time, so it is checked more often.
+    /// Returns the pause before the next check of a replacement. A running binary that skips files can
+    /// overwrite them at any time, so it is checked more often.
     fn replacement_interval(&self) -> Duration {
         let state = self.protector.state_file.published();
         let unreadable = state.and_then(|it| it.records.status().unreadable);
@@ -251,12 +282,16 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
+    /// Records that the probed binaries need no further check for unreadable data. The advice that an
+    /// operator gets about a replacement waits for this.
     fn record_examined(&self) {
         if let Some(probed) = self.probed {
             self.protector.probed_binaries.record_examined(probed);
         }
     }
 
+    /// Checks that the key of the secrets' export is usable, and sleeps until the next pass. It wakes early
+    /// if the database exits, or to retry a step that handles an exit.
     async fn wait_for_next_pass(&mut self) -> Wakeup {
         let exit = wait_for_exit(self.watched);
         let retries = [&self.files_pace, &self.run_pace].map(Pace::next);
@@ -272,7 +307,9 @@ impl<'a> RunMonitor<'a> {
                }
     }
 
-    /// Looks at the files at once, without the lock, and makes the checks of an exit due.
+    /// Handles the exit of the watched process: ends the pauses of the steps that follow an exit, and
+    /// records the state of the data files. It does not wait for the lock, because the process manager
+    /// may start the next run at once. A planned restart checks the files itself.
     async fn note_exit(&mut self) {
         self.watched = None;
         self.files_pace = Pace::default();
@@ -291,6 +328,7 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
+    /// Calls `deliver`, and backs off after a failure.
     async fn report_outbox<F: Future<Output = bool>>(&mut self, report: impl Fn(Delivery) -> F) {
         if !self.outbox_pace.is_due() {
             return;
@@ -308,19 +346,21 @@ impl<'a> RunMonitor<'a> {
 /// What has ended a pass, or the wait for the next one.
 #[derive(PartialEq, Eq)]
 enum Wakeup {
+    /// The pass or the wait has ended normally.
     Done,
     /// The followed process has exited.
     Exit,
 }
 
+/// The result of an attempt to run a step.
 enum Attempt {
     Done,
     /// Another step of the data checks has the lock, or needs it.
     Locked,
 }
 
-/// Runs a step that records an exit or the next run. It is repeated, ever less often, until the records
-/// follow a process that is alive.
+/// Runs a step that records an exit or the next run, if `pace` allows it. The pause before a repeat
+/// doubles until the records follow a process that is alive.
 async fn update_run(protector: &Protector, step: FollowUp, pace: &mut Pace) {
     if !pace.is_due() {
         return;
@@ -340,6 +380,8 @@ async fn update_run(protector: &Protector, step: FollowUp, pace: &mut Pace) {
     }
 }
 
+/// Runs `step`, unless another step holds the lock. Its counts give up early if the database hangs, and
+/// its trials run at a low priority.
 async fn try_follow_up(protector: &Protector, step: FollowUp) -> Result<Attempt, DataError> {
     let Some(mut session) = Session::try_begin(protector).await? else {
         return Ok(Attempt::Locked);
@@ -350,7 +392,9 @@ async fn try_follow_up(protector: &Protector, step: FollowUp) -> Result<Attempt,
     Ok(Attempt::Done)
 }
 
-/// Runs a slow step, but gives it up once a plan or the import after a restart needs the lock.
+/// Runs a slow step, but cancels it to free the lock once a plan has work for this node, or once the
+/// health probe finds other binaries or no healthy database. The plan, or the import of the secrets after
+/// a restart, then needs the lock.
 async fn in_background(protector: &Protector, step: FollowUp) -> Result<Attempt, DataError> {
     let binaries = serving_binaries(protector);
     let preemption = async {
@@ -380,6 +424,8 @@ async fn deliver<F: Future<Output = bool>>(
     };
     let delivery = state.records.delivery(is_between_plans);
     drop(state);
+    // The vault is Aegis's secret store. Record the names of the lost secrets before the loss is
+    // reported.
     if delivery.losses.iter().any(|it| it.model == VAULT_MODEL) {
         names::record_lost(&protector.site).await;
     }
@@ -396,7 +442,8 @@ fn followed_process(state: &State) -> Option<ProcessIdentity> {
     run.and_then(running_process)
 }
 
-/// Never returns without a process, or if it cannot be watched. The next pass then finds the exit.
+/// Waits until `process` exits. Never returns if there is no process or if it cannot be watched. A later
+/// pass then notices any exit.
 async fn wait_for_exit(process: Option<ProcessIdentity>) {
     match process {
         Some(process) if process.wait_for_exit().await.is_ok() => {}
@@ -404,7 +451,11 @@ async fn wait_for_exit(process: Option<ProcessIdentity>) {
     }
 }
 
-/// An observe-only host starts no binary that its operator has not, so it ignores the installed one.
+/// Returns the running and the installed binary, or `None` unless the last probe found a healthy
+/// database.
+///
+/// An observe-only host never starts a binary itself, so the installed one needs no check there. It is
+/// therefore reported as equal to the running one.
 fn serving_binaries(protector: &Protector) -> Option<Binaries> {
     let mut binaries = protector.probed_binaries.get()?;
     if protector.site.link.applied()?.observe_only {
@@ -413,7 +464,8 @@ fn serving_binaries(protector: &Protector) -> Option<Binaries> {
     Some(binaries)
 }
 
-/// Whether a plan has work for this node. A plan that a replaced binary has paused has none.
+/// Whether an active plan has given this node an intent that has no result yet. A plan that has paused
+/// because of a replacement has no such work, so the replacement is still checked.
 fn has_work(protector: &Protector) -> bool {
     let applied = protector.site.link.applied();
     applied.is_some_and(|it| it.is_plan_active && it.intent.is_some() && it.result.is_none())

@@ -1,8 +1,11 @@
 //! Notices when the database stops accepting the host's login, so that `status` can warn about it.
 //!
-//! Aegis forgets its secrets when it restarts, so the host exports them before a stop, which needs
-//! a login. After a password change, the next reboot would erase them. The login is checked only
-//! while the running process has such secrets, which the `Carry` records.
+//! Aegis forgets the secrets in its *vault* when it restarts, so the host exports them before a stop. The
+//! export needs a login. If an operator changed the password without updating the host's login, the
+//! export would fail, and the next reboot would erase the secrets.
+//!
+//! The login is checked only while the running process has secrets to export. `Carry`, the host's stored
+//! record of the secrets and their export, shows whether it has any.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -19,6 +22,7 @@ use crate::protection::site::Site;
 const CHECK_INTERVAL: Duration = Duration::from_secs(15);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The result of the last check of the login, and the time of the next one.
 #[derive(Default)]
 pub(super) struct LoginWatch {
     next_check: Mutex<Option<Instant>>,
@@ -31,9 +35,11 @@ impl LoginWatch {
     }
 
     /// Starts a check if one is due. It runs in the background, so that a hung database does not delay
-    /// the caller. A check without a result changes nothing.
+    /// the caller. A check that fails or times out leaves the last result in place.
     ///
-    /// `carry` is `None` during a planned restart, which tests the login itself.
+    /// If the host exports no secrets or has none to export, this clears the warning instead. It also
+    /// does so if `carry` is `None`, which means that a planned restart is in progress and tests the
+    /// login itself.
     pub(super) fn refresh(&self, site: &Site, carry: Option<&Carry>) {
         if !site.carries_secrets || !carry.is_some_and(needs_export) {
             self.is_refused.store(false, Ordering::Relaxed);
@@ -57,9 +63,9 @@ impl LoginWatch {
     }
 }
 
-/// Whether the running process (the holder) has secrets that only an export carries across its
-/// exit. The vault's files show that, or a count if the database has no data directory
-/// (`volatile`).
+/// Whether the running process (the `holder`) has secrets that the database would not keep across a
+/// restart. The host has seen them either in the vault's files or, if there is no data directory, in a
+/// count of the records in memory (`volatile`).
 fn needs_export(carry: &Carry) -> bool {
     let has_secrets = carry
         .holder()

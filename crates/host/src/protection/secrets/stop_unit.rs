@@ -1,13 +1,13 @@
-//! Manages the transient systemd unit that exports the database's secrets at a shutdown. Aegis
-//! forgets them when it restarts.
+//! Manages the *stop unit*: a transient systemd unit that exports the database's secrets when the host
+//! shuts down. Aegis forgets its secrets when it restarts.
 //!
-//! The unit runs nothing while it is active. It is `PartOf=` and `After=` the database's units, so
-//! systemd stops it first, and its `ExecStop=` runs `stop_export` while the database still serves.
-//! To *arm* it is to create it.
+//! The stop unit runs nothing while it is active. It is `PartOf=` and `After=` the database's units, so
+//! systemd stops it before them. Its `ExecStop=` then runs the export (the `stop_export` module) while
+//! the database still serves. To *arm* the stop unit is to create it, and to *disarm* it is to remove it.
 //!
-//! The daemon ties it to the units in which the process really runs. That is often a login session
-//! until the first reboot, even if PM2 has a startup unit. The database's units never refer to this
-//! one, so it can neither delay nor fail their start.
+//! "The database's units" are those in which its process really runs. Under PM2, that is often the login
+//! session from which an operator started PM2, even if PM2 has a startup unit for the next boot. Those
+//! units never refer to the stop unit, so it can neither delay nor fail their start.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -21,7 +21,7 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// How long the export may take. systemd kills it a little later.
+/// How long the export may take. systemd kills an export that is still running three seconds later.
 pub const TIME_LIMIT: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 
@@ -39,7 +39,8 @@ pub struct StopUnit {
 /// The result of an attempt to create the unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Arming {
-    /// The unit exists, is not wanted, or cannot be created. `doctor` reports the last case.
+    /// The unit exists, is not wanted, or could not be created, so no retry is due.
+    /// `aegis-updates doctor` reports a missing unit.
     Settled,
     /// The database is starting or stopping, so a later attempt may succeed.
     Postponed,
@@ -79,7 +80,8 @@ impl StopUnit {
         }
     }
 
-    /// Stops the unit in the background, so that a plan's stop of the database does not wait for it.
+    /// Removes the stop unit before a plan stops the database, because the plan makes its own export. The
+    /// removal runs in the background, so that the plan does not wait for it.
     pub(super) fn disarm(&self) {
         let node = self.node.clone();
         tokio::spawn(async move {
@@ -89,7 +91,8 @@ impl StopUnit {
         });
     }
 
-    /// Creates the unit for this process, if it is missing.
+    /// Creates the stop unit for the database's `process`, unless a current one exists or an attempt has
+    /// failed within `RETRY_DELAY`.
     pub(super) async fn arm(&self, process: ProcessIdentity) -> Arming {
         let mut failed_at = self.failed_at.lock().await;
         if failed_at.is_some_and(|it| it.elapsed() < RETRY_DELAY) {
@@ -106,7 +109,7 @@ impl StopUnit {
         })
     }
 
-    /// Creates the unit for the database's `owners`, or replaces one that has other settings.
+    /// Creates the stop unit, or replaces one that has other settings. `owners` are the database's units.
     async fn create(
         &self,
         owners: Result<OwningUnits, ManagerError>,
@@ -125,7 +128,7 @@ impl StopUnit {
         {
             return Ok(Arming::Settled);
         }
-        // systemd is starting or stopping one of the database's units.
+        // Try again later if systemd is starting or stopping one of the database's units.
         if owners.jobs().await?.any {
             return Ok(Arming::Postponed);
         }

@@ -1,11 +1,13 @@
 //! Decides whether a plan may start the database with its next settings, and records them.
 //!
-//! The settings are the database's arguments and variables. An *edit* is a change that an operator
-//! has made to them, and that the running process does not have yet. *Drift* is an edit that needs
-//! `--allow-drift`, because it was made outside aegis-updates.
+//! The settings are the database's arguments and environment variables. An *edit* is a change that an
+//! operator has made to them, and that the running process does not have yet. It is made in a systemd
+//! unit, in the daemon's configuration, or in PM2's configuration (the *ecosystem file*). *Drift* is an
+//! edit that needs `--allow-drift`, because it was made outside aegis-updates.
 //!
-//! To *stage* the settings is to check them and store them as `Staged`. The *rehearsal* then tries
-//! them on a copy of the data, and the restart applies them.
+//! To *stage* the settings is to check them and store them as `Staged`. The *rehearsal* then tries them
+//! on a copy of the data, and the restart applies them. Reading the settings can yield a `Note`, which
+//! becomes either a refusal of the plan or a *finding*: a message for the operator.
 
 use std::collections::BTreeMap;
 
@@ -32,11 +34,11 @@ struct Conditions {
 }
 
 impl StartSettings {
-    /// Checks and records the settings of the task's start, and returns the findings for the
-    /// operator.
+    /// Checks and records the settings with which `task` will start the database, and returns the
+    /// findings. Refuses drift unless the plan has `--allow-drift`.
     ///
-    /// It runs before the rehearsal, and again before the stop, because the operator can make an
-    /// edit in between. The second run changes nothing if the rehearsed settings still apply.
+    /// The host calls this before the rehearsal, and again before the stop, because the operator can make
+    /// an edit in between. The second call changes nothing if the rehearsed settings still apply.
     pub(in crate::protection) async fn stage(
         &self,
         state: &mut StateGuard<'_>,
@@ -46,10 +48,12 @@ impl StartSettings {
     ) -> Result<Vec<String>, Refusal> {
         let previous = state.settings.clone();
         let of_this_plan = previous.as_ref().filter(|it| it.plan == intent.plan);
-        // A rehearsal always reads the settings again. Only the run before the stop can reuse them.
+        // The call before the rehearsal always reads the settings again. Only the call before the stop
+        // can reuse those that are staged.
         let rehearsed = of_this_plan.filter(|_| !is_rehearsal);
         let conditions = Conditions {
             allows_drift: match &intent.goal {
+                // Only the intent to stage includes this option, so later calls use the stored value.
                 Goal::Stage { allow_drift, .. } => *allow_drift,
                 _ => of_this_plan.is_some_and(|it| it.allows_drift),
             },
@@ -58,7 +62,8 @@ impl StartSettings {
             is_aegis: self.site.adapter.as_aegis().is_ok(),
         };
 
-        // This records the settings of the running process. A database that never ran has none to compare.
+        // `observe_process` records the settings of the running process. If the database has never run,
+        // there are no settings with which to compare the next ones.
         state.observe_process().await?;
         let Some(running) = state.last_launch().cloned() else {
             return Ok(Vec::new());
@@ -85,7 +90,7 @@ impl StartSettings {
         if staged.next.is_drift() && !conditions.allows_drift {
             return Err(Refusal::Drift(staged.next.into()));
         }
-        // An earlier rehearsal says nothing about these settings.
+        // An earlier rehearsal did not test these settings, so its result no longer applies.
         state.records.forget_rehearsal();
         state.settings = Some(staged);
         state.persist().await?;
@@ -93,7 +98,8 @@ impl StartSettings {
     }
 
     /// Refuses the `next` settings if the plan must not apply them, and otherwise returns the findings
-    /// about them. If they cannot be rehearsed, it makes the rehearsal use the `running` ones.
+    /// about them. If they cannot be rehearsed, it changes `next` so that the rehearsal uses the
+    /// `running` settings.
     async fn check_next(
         &self,
         conditions: Conditions,
@@ -122,11 +128,12 @@ impl StartSettings {
         Ok(findings)
     }
 
-    /// Whether PM2 can still be given exactly the rehearsed edit. A later change to its ecosystem
-    /// file is then ignored, because PM2 gets the edit from the daemon and does not read the file.
+    /// Whether the rehearsed edit came from the ecosystem file, and can still be applied to PM2
+    /// unchanged. The plan then ignores any later change to that file, because PM2 gets the edit from the
+    /// daemon and does not read the file.
     ///
-    /// This is false for a retry, which must read the file again because the operator may have
-    /// corrected it.
+    /// Returns `false` if the plan has already restarted the database. Such a retry must read the file
+    /// again, because the operator may have corrected it.
     async fn pm2_can_apply(&self, rehearsed: &Staged, running: &Launch) -> Result<bool, Refusal> {
         if rehearsed.was_tried || !rehearsed.is_ecosystem() {
             return Ok(false);
@@ -134,7 +141,8 @@ impl StartSettings {
         let Declared::Pm2(stored) = self.site.process.declared(running).await? else {
             return Ok(false);
         };
-        // If the undo would change nothing, PM2 still has the values that the edit replaces.
+        // `undo` is the reverse of the edit. If applying it to PM2's stored settings changes nothing, PM2
+        // still has the values from before the edit.
         Ok(stored.settings.with(&rehearsed.undo) == stored.settings)
     }
 
@@ -148,8 +156,9 @@ impl StartSettings {
         let Some(launch) = self.site.read_configured_launch().await else {
             return Ok(NextStart::declared(&*self.site.process, &self.site.helper, running).await?);
         };
-        // Aegis's arguments can always be compared with the configured ones. Another database may overwrite
-        // its own while it runs, so they are compared only if the supervisor reports a change.
+        // Aegis's arguments can always be compared with the configured ones. Another database may
+        // overwrite its command line while it runs, which would look like an edit. Its arguments are
+        // therefore compared only if the supervisor reports a change.
         let status = self.site.process.manager_status().await;
         let reports_change = status.pending_changes.is_some() || status.drift.is_some();
         let must_compare = reports_change || self.site.adapter.as_aegis().is_ok();
@@ -180,14 +189,19 @@ impl Conditions {
     /// Turns a note into a refusal or a finding. Returns `None` if it does not concern this plan.
     fn judge(self, note: Note) -> Result<Option<String>, Refusal> {
         match note {
+            // A file that the systemd unit requires is missing, so systemd would refuse the start.
             Note::Hidden(why @ Hidden::MissingFile(_)) => Err(Refusal::CannotStart(why)),
-            // `--allow-drift` asks for the ecosystem file's edits, but they cannot be read. A plan
-            // without it can go on, and keeps the settings that PM2 has.
+            // The ecosystem file, or the stored earlier version with which it is compared (the baseline),
+            // cannot be read. A plan with `--allow-drift` asks for that file's edits, so it is refused.
+            // Any other plan continues with the settings that PM2 has stored.
             Note::NotEvaluated { .. } | Note::UnreadableBaseline(_) if self.allows_drift => {
                 Err(Refusal::NotEvaluated(note))
             }
-            // It does not matter that the next settings are unknown, if they are not rehearsed.
+            // `Hidden` means that the next settings cannot be determined. That matters only to a
+            // rehearsal of Aegis, which would have used them.
             Note::Hidden(_) if !self.is_aegis || self.skips_rehearsal => Ok(None),
+            // Such a note describes no pending edit, so it matters only to an operator who restarts the
+            // database in order to apply one.
             _ if note.concerns_only_restarts() && !self.is_restart_plan => Ok(None),
             _ => Ok(Some(note.for_finding())),
         }

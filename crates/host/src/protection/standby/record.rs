@@ -1,13 +1,20 @@
-//! Loads, locks and saves the record of the watch. It writes only `standby.json`.
+//! Loads, locks and saves `standby.json`, the record of a watch.
+//!
+//! A *watch* is the period, about as long as a plan, in which `Standby` checks that this node misses none
+//! of the writes that its peers replicate to it. While the database is down, a helper process (the
+//! *listener*) stores those writes for a later replay. `Standby` regularly takes a *sample*, which notes
+//! whether the database and the listener are running. An *outage* is a period in which neither received
+//! the writes. It is reported as a *possible loss*, unless a *review* against the peers proves it
+//! harmless.
 //!
 //! | The file | The loaded record |
 //! |---|---|
-//! | Is readable | Its content |
-//! | Is missing | Empty |
-//! | Is damaged | Empty, with a possible loss if peers replicate to the node |
+//! | Is readable | Has the file's content |
+//! | Is missing | Is empty |
+//! | Is damaged | Is empty, with a possible loss if peers replicate to the node |
 //!
-//! The record has its own file and lock, because a rehearsal can keep the `StateGuard` for minutes. A
-//! caller that needs both takes that guard first.
+//! The record is separate from the other state of the data checks, because a rehearsal can hold that
+//! state's lock (`StateGuard`) for minutes. A caller that needs both locks takes the `StateGuard` first.
 
 use std::ops::{Deref, DerefMut};
 
@@ -31,24 +38,28 @@ use crate::protection::state::{Coverage, State};
 
 const FILE: &str = "standby.json";
 
+/// The content of `standby.json`.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Record {
-    /// Set while the node is watched.
+    /// The listener's settings, and how the tables differed from the peers' when the watch began. `None`
+    /// unless a watch is in progress.
     #[serde(rename = "watched")]
     pub(super) coverage: Option<Coverage>,
-    /// A listener has run during this watch, so one that is missing is started again.
+    /// A listener has run during this watch, so it is started again if it exits.
     #[serde(rename = "can_listen")]
     pub(super) has_listener_run: bool,
     /// The last plan that stopped the database.
     pub restarted_by: Option<PlanId>,
-    /// The plan has consent to lose replicated writes. During a watch it follows the active plan. It
-    /// keeps its last value after the plan, for losses that are found later, until `end_watch`.
+    /// The operator has accepted the loss of replicated writes. During a watch, this is copied from the
+    /// active plan. It keeps its last value until `end_watch`, to cover losses that are found after the
+    /// plan.
     pub(super) accepts_loss: bool,
-    /// Compares successive samples, to find periods in which nothing received the peers' writes.
+    /// Compares successive samples, to find outages.
     #[serde(rename = "watch")]
     pub(super) outage_detector: Watch,
-    /// The findings for the node's next `Replay`, in the two lists of `NodeFinding::split`.
+    /// The messages for the operator that the next replay reports. Their texts are stored here and their
+    /// kinds in `note_kinds`; `findings` joins the two lists.
     notes: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     note_kinds: Vec<FindingKind>,
@@ -57,19 +68,21 @@ pub(crate) struct Record {
     /// The last plan that was active during this watch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) plan: Option<PlanId>,
-    /// That plan is a drain.
+    /// `plan` is an operator's drain of a node, and not an update.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) is_drain: bool,
-    /// A sample was taken after that plan had ended, so no later outage is a gap in it.
+    /// The final sample was taken after `plan` had ended. No later outage is attributed to that plan.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_last_sample: bool,
-    /// The first outage behind an unreported loss, and its plan, as long as nothing else has caused one.
+    /// The plan and the first outage that caused the unreported loss. It is cleared if anything other
+    /// than an outage also causes a loss, because proving the outage harmless then no longer rules the
+    /// loss out.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) outage: Option<(PlanId, Outage)>,
     /// The digests of the peers' SQL at a time when the node had all of their writes.
     #[serde(skip_serializing_if = "SqlDigests::is_empty")]
     pub(super) peer_digests: SqlDigests,
-    /// Set from an outage until it is over and judged.
+    /// The state of the review, from the start of an outage until it is over and has a verdict.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) review: Option<Review>,
 }
@@ -94,11 +107,12 @@ impl Record {
     }
 }
 
-/// The record in memory, which stays usable on a full disk.
+/// The record in memory, with the state of the watch that is not stored. Changes are made here first, so
+/// the watch continues even if a full disk prevents saving them.
 #[derive(Default)]
 pub(crate) struct Cache {
     record: Record,
-    /// The file's content. `None` until it has been read.
+    /// The file's content, with which `save` detects a change. `None` until the file has been read.
     stored: Option<serde_json::Value>,
     /// The last plan for which this daemon has checked whether peers replicate to the node.
     pub(super) checked_plan: Option<PlanId>,
@@ -106,20 +120,25 @@ pub(crate) struct Cache {
     pub(super) plan_seen_at: Option<Instant>,
     /// When a missing listener was last started again.
     pub(super) listener_respawned_at: Option<Instant>,
-    /// When the last sample was taken, and when an earlier daemon took its last one.
+    /// When the last sample was taken.
     pub(super) sample_unix_ms: Option<u64>,
+    /// When the previous daemon process took its last sample. A boot after that time shows a reboot.
     pub(super) earlier_sample_unix_ms: Option<u64>,
-    /// After a reboot, a peer may have served while the database was down.
+    /// The host has rebooted, and a peer may have served while this database was down. The outage can
+    /// then not be dismissed on the grounds that every peer was down too.
     pub(super) was_peer_alone: bool,
-    /// The listener's report as it was last added to the record, until that report is cleared.
+    /// The part of the listener's report of lost writes that was already added to the record. It keeps
+    /// those losses from being added twice before the report is cleared.
     ///
-    /// It is not stored, because after a crash a stale value would hide the next report's losses. A daemon
-    /// that is killed before it clears a report therefore counts that report again.
+    /// It is not stored, because after a crash a stale value would hide the next report's losses. A
+    /// daemon that is killed before it clears a report therefore counts that report again.
     pub(super) collected: Report,
+    /// The timers of the review.
     pub(super) waits: Waits,
 }
 
-/// Exclusive access to the record. Dropping it publishes the unreported losses, but does not save.
+/// Exclusive access to the record. Dropping the guard copies the unreported losses to
+/// `Standby::pending_losses`, where they can be read without the lock. It does not save the record.
 pub(crate) struct RecordGuard<'a> {
     pub(super) standby: &'a Standby,
     pub(super) site: &'a Site,
@@ -127,8 +146,8 @@ pub(crate) struct RecordGuard<'a> {
 }
 
 impl Standby {
-    /// Locks the record, and loads it on first use. During a watch, it also refreshes `accepts_loss`,
-    /// so that each loss is recorded under the plan's current consent.
+    /// Locks the record, and loads it on first use. During a watch, it also copies the active plan's ID,
+    /// kind and `accepts_loss` into the record, so that each loss is recorded under that plan's consent.
     pub(in crate::protection) async fn lock_record(&self) -> Result<RecordGuard<'_>, DataError> {
         let mut cache = self.record.lock().await;
         if cache.stored.is_none() {
@@ -151,6 +170,7 @@ impl Standby {
         })
     }
 
+    /// Reads the record from disk, as the table in the module's header describes.
     async fn load_record(&self) -> Result<Cache, DataError> {
         let path = self.site.helper.directory.join(FILE);
         let read = run_blocking(move || json_file::read::<Record>(&path)).await;
@@ -164,11 +184,13 @@ impl Standby {
         if may_hide_loss {
             record.unreported.extend(Note::Interrupted.loss(false));
         }
-        // Each pass renews the lease. An outage in a planned restart is always the plan's.
+        // The daemon renews the listener's lease, a timestamp on disk, whenever it samples. The last
+        // renewal therefore dates the previous daemon's last sample. That time is not used during a
+        // planned restart, in which every outage is attributed to the plan.
         let renewed = self.site.control().last_renewal_unix_ms();
         let sample_unix_ms = renewed.filter(|_| state.restart_coverage.is_none());
-        // A planned restart implies a watch and a listener, so its coverage overrides the record's. The
-        // record may be damaged or missing.
+        // A planned restart always has a watch and a listener. Take both facts from the restart's own
+        // state, because this record may have been damaged or missing.
         if state.restart_coverage.is_some() {
             (record.coverage, record.has_listener_run) = (state.restart_coverage, true);
         }
@@ -183,7 +205,7 @@ impl Standby {
 }
 
 impl RecordGuard<'_> {
-    /// Ends the watch, and keeps only the unreported losses.
+    /// Ends the watch, and keeps only the unreported losses and the outage that caused them.
     pub(super) fn end_watch(&mut self) {
         let ended = std::mem::take(&mut self.cache.record);
         self.unreported = ended.unreported;

@@ -1,19 +1,23 @@
-//! Every change to a `Carry`, the record with which a host keeps the database's secrets across a
-//! restart. A method that returns `WrongState` has changed nothing. The others apply to every
-//! state.
+//! Every change to a `Carry`, the record with which a host keeps the database's secrets across a restart.
+//! A method that returns `WrongState` has changed nothing. The others apply to every state.
 //!
-//! The *holder* is the database process that has the secrets. The usual order is:
+//! Aegis normally forgets its secrets when it exits. The host therefore *exports* them to a file,
+//! together with some settings, and *imports* them into the next process. The *holder* is the database
+//! process that has the secrets. The usual order is:
 //!
-//! 1. `record_export`: the holder's secrets were written to a file.
-//! 2. `note_exit`: the holder has exited. This leaves a *debt*: an import if there is an export,
-//!    and an *inquiry* if the holder may have had secrets that the export lacks.
+//! 1. `record_export`: the holder's secrets were written to the export file.
+//! 2. `note_exit`: the holder has exited. This leaves a *debt*, which is work that is still due: an
+//!    import if there is an export, and an *inquiry* if the holder may have had secrets that the export
+//!    lacks. The inquiry finds out whether those secrets were lost. Until it ends, the carry is *in
+//!    doubt*.
 //! 3. `settle_as_kept` or `settle_as_lost`: the inquiry ends.
-//! 4. `begin_import` and `complete_import`: the next process gets the export, and becomes the
-//!    holder.
-//! 5. `drop_export`: the file is no longer needed.
+//! 4. `begin_import` and `complete_import`: the next process gets the export, and becomes the holder.
+//! 5. `drop_export`: the export file is no longer needed.
 //!
-//! `memory` has the running process, and the time at which the vault's files were last written. A
-//! `fence` identifies a period in which clients were shut out. A *model* is a kind of data.
+//! Aegis writes its secret store (the *vault*) to disk at each change, even if it never reads those files
+//! back. Their *write time* therefore shows when a process last changed a secret. The parameter `memory`
+//! holds that time and the running process (`run`). A `fence` identifies a period in which clients were
+//! shut out, and so could change no secret. A *model* is a kind of data, such as `vault` or `sql`.
 
 use std::collections::BTreeSet;
 
@@ -41,7 +45,8 @@ impl Carry {
         *self = Self::new(contents, debt, holder);
     }
 
-    /// Makes the running process the holder.
+    /// Makes the running process the holder, with the current write time and fence. If no process runs,
+    /// there is no holder afterwards.
     pub fn follow(&mut self, memory: MemoryState, fence: Option<Fence>) {
         let holder = memory.run.map(|run| {
             let same = self.holder().filter(|it| it.run.is_same_as(run));
@@ -57,7 +62,8 @@ impl Carry {
         self.enter(self.debt(), holder);
     }
 
-    /// Records the models in which a holder without a data directory has records.
+    /// Records the models in which the holder has records, if it runs without a data directory. Its exit
+    /// loses those records.
     pub fn record_volatile(&mut self, models: BTreeSet<String>) -> Result<(), WrongState> {
         self.holder_mut()?.volatile = models;
         Ok(())
@@ -83,7 +89,8 @@ impl Carry {
         self.follow(memory, fence);
     }
 
-    /// Like `record_export`, as systemd stops the holder.
+    /// Like `record_export`, for an export that was made while systemd was stopping the holder.
+    /// `activity` states whether clients were changing secrets at that time.
     pub fn record_stop_export(
         &mut self,
         exported: &Exported,
@@ -97,8 +104,9 @@ impl Carry {
         Ok(())
     }
 
-    /// Replaces this carry with the one that an export at a stop by systemd has written, and keeps
-    /// the unreported losses.
+    /// Replaces this carry with `from_stop`, which the export at a stop by systemd has stored separately.
+    /// The unreported losses of both are kept: the certain ones (`lost`) and the possible ones
+    /// (`outdated`).
     pub fn adopt(&mut self, from_stop: Self) {
         let earlier = std::mem::replace(self, from_stop);
         let Contents { lost, outdated, .. } = earlier.contents().clone();
@@ -115,8 +123,8 @@ impl Carry {
         let may_have_had_more = self.may_have_had_more(holder, memory, fence);
         let is_in_doubt = self.is_in_doubt() || may_have_had_more;
         if may_have_had_more {
-            // After a complete export, only the changes since then are in doubt, unless an open
-            // inquiry about an earlier holder already concerns more.
+            // If the export was complete, only the changes since that export are in doubt. That does not
+            // apply if an open inquiry about an earlier holder already doubts more than recent changes.
             let had_complete_export =
                 self.export().secrets > 0 && !self.contents().is_export_partial;
             let has_lost_more = self.is_in_doubt() && !self.contents().doubts_only_recent_changes;
@@ -132,13 +140,14 @@ impl Carry {
         memory: MemoryState,
         fence: Option<&Fence>,
     ) -> bool {
-        // The files' time cannot show the holder's last write if the next process has overwritten
-        // it, or if there is none, as without a data directory.
+        // The write time does not show the holder's last change if the next process has already written
+        // the vault (`is_in_use`), or if there are no vault files, as without a data directory.
         let lacks_file_time =
             memory.is_in_use() || holder.written_unix_ms.or(memory.written_unix_ms).is_none();
         if self.export().secrets > 0 {
-            // Without that time, rely on what an export at a stop saw the clients do. In any other
-            // case, the export is complete if the files are unchanged or clients were shut out.
+            // If the write time is unusable and the export was made at a stop by systemd, decide by
+            // whether clients were changing secrets then. Otherwise the export has every secret if the
+            // vault is unchanged since the export, or if clients were shut out throughout.
             match holder.at_stop.filter(|_| lacks_file_time) {
                 Some(Activity::Busy) => true,
                 Some(Activity::Quiet) => self.contents().is_export_partial,
@@ -152,15 +161,15 @@ impl Carry {
             // present unless the holder itself is known to have deleted them.
             !memory.was_emptied_since(seen_unix_ms)
         } else {
-            // The host saw no secret. The holder had some if the files were written after its
-            // start, and not by the next process.
+            // No secret was exported, and the host saw none. The holder still had some if the vault was
+            // written after the holder's start, and not by the next process.
             !memory.is_in_use() && memory.written_since_start_of(holder.run).is_some()
         }
     }
 
     /// Like `note_exit`, outside a planned restart. A holder without a data directory loses all its
-    /// records, and no operator has accepted that, so this records the loss. The `exportable`
-    /// models are exempt if the export has secrets.
+    /// records, and no operator has accepted that, so this records the loss. If the export has secrets,
+    /// the `exportable` models are not recorded as lost, because the import restores them.
     pub fn note_unplanned_exit(
         &mut self,
         memory: MemoryState,
@@ -187,10 +196,12 @@ impl Carry {
         Ok(())
     }
 
-    /// Ends the inquiry: the predecessor's changes are gone. `models` are those to report.
+    /// Ends the inquiry: the next process did not find the exited holder's secrets in the files. `models`
+    /// are the models to report.
     ///
-    /// After a complete export, the loss is only possible. The files' time does not show whether a write
-    /// came before or after the export read that secret, and the next process's first write replaces it.
+    /// If the export was complete, they are reported only as possibly `outdated`, and not as `lost`. The
+    /// write time cannot prove that the export missed a change: a write during the export may have come
+    /// before that secret was read, and the next process's first write replaces the time.
     pub fn settle_as_lost(&mut self, models: BTreeSet<String>) -> Result<(), WrongState> {
         let is_only_possible = self.contents().doubts_only_recent_changes;
         self.end_inquiry(self.is_import_due())?;
@@ -201,6 +212,7 @@ impl Carry {
         Ok(())
     }
 
+    /// Removes the inquiry from the debt, and leaves an import due only if `is_import_due`.
     fn end_inquiry(&mut self, is_import_due: bool) -> Result<(), WrongState> {
         if !self.is_in_doubt() {
             return Err(WrongState::NoInquiry);
@@ -210,9 +222,11 @@ impl Carry {
         Ok(())
     }
 
-    /// Makes the running process the holder although its import must wait, so that its exit does not
-    /// lose its own secrets unnoticed. What it has stored so far counts as its own, unless an
-    /// interrupted import may have written it.
+    /// Makes the running process the holder although its import must wait. Clients can store secrets in
+    /// it meanwhile, and their loss would go unnoticed if it exited without being the holder.
+    ///
+    /// If the process already has secrets, the export is marked as partial. The exception is a process
+    /// into which an interrupted import has begun, because its secrets may come from that import.
     pub fn postpone_import(&mut self, memory: MemoryState) {
         if !self.is_import_due() || self.holder().is_some() {
             return;
@@ -227,8 +241,9 @@ impl Carry {
         }
     }
 
-    /// Records that the import may write from now on. A process that has waited without a write of its
-    /// own stops being the holder, because the import's writes would look like a client's.
+    /// Records that an import into the running process begins. If `postpone_import` made that process the
+    /// holder and it has changed no secret since, it stops being the holder. The import's writes would
+    /// otherwise look like a client's changes.
     pub fn begin_import(&mut self, memory: MemoryState) {
         if self.holder().is_some_and(|it| it.awaits_import) && self.is_export_current(memory) {
             self.enter(self.debt(), None);
@@ -256,7 +271,8 @@ impl Carry {
         Ok(())
     }
 
-    /// Records the running process as the holder, if no import or inquiry is due.
+    /// Returns to normal operation, with the running process as the holder. Fails if an import or an
+    /// inquiry is still due.
     pub fn resume(&mut self, memory: MemoryState, fence: Option<Fence>) -> Result<(), WrongState> {
         if self.debt().is_some() {
             return Err(WrongState::MemoryOwed);
@@ -270,7 +286,7 @@ impl Carry {
         Ok(())
     }
 
-    /// Forgets the export, so that its file may be deleted.
+    /// Forgets the export, so that its file may be deleted. Fails if the export has yet to be imported.
     pub fn drop_export(&mut self) -> Result<(), WrongState> {
         if self.is_import_due() {
             return Err(WrongState::MemoryOwed);

@@ -2,13 +2,13 @@
 //! (*model*) that the host knows. A later release may add such files, for example a write-ahead
 //! log.
 //!
-//! The host cannot count their records. It compares listings of them instead, to find a file that
-//! an update has emptied, or that a rollback would leave unread. The listings are taken after a
-//! clean stop, which empties a log and saves every model.
+//! The host cannot count the records in these files. It compares listings of the files instead, to find
+//! one that an update has emptied, or that the old binary would not read after a rollback. The listings
+//! are taken after a clean stop, at which the database saves every model and empties any write-ahead log.
 //!
-//! An *entry* is the first component of a path. A binary either knows an entry or does not, and a
-//! restore replaces it as a whole. A *trial* is a run of binaries on a scratch copy of the data,
-//! and a *rehearsal* is a trial before an update.
+//! An *entry* is a file or directory at the top of the data directory. The checks assume that a binary
+//! uses either all of an entry or none of it, and a restore replaces an entry as a whole. A *trial* is a
+//! run of binaries on a scratch copy of the data, and a *rehearsal* is a trial before an update.
 
 mod content;
 pub(super) mod listing;
@@ -20,21 +20,23 @@ use serde::{Deserialize, Serialize};
 pub use self::content::Content;
 use crate::base::digest::Digest;
 
-/// A restore lists models and entries together, and an entry gets this prefix. No model's name has
-/// it.
+/// Marks the name of an entry in a restore, which has one list for the models and the entries that it
+/// replaces. No model's name starts with this prefix.
 pub const PATH_PREFIX: &str = "./";
-/// How many baselines are kept. That covers the updates that can be rolled back, and some
-/// rehearsals in between.
+/// How many `Baseline` listings a host keeps: enough for the updates that can be rolled back, and for
+/// some rehearsals in between.
 const BASELINES_MAX: usize = 8;
 
 /// A listing of these files, by their path in the data directory.
 pub type OtherFiles = BTreeMap<String, OtherFile>;
 
+/// One file in a listing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OtherFile {
+    /// A summary of the file's content, by which two listings are compared.
     pub content: Content,
-    /// No particular release introduced the file: every version has it, or it belongs to another
-    /// user.
+    /// The file does not depend on the release: every version of the database has it, or another Unix
+    /// user owns it.
     pub is_common: bool,
     /// Whether the binary of a trial opened, created or replaced the file. `None` if unknown.
     pub was_opened: Option<bool>,
@@ -46,19 +48,19 @@ pub struct OtherFile {
 pub struct History {
     /// Oldest first.
     baselines: Vec<Baseline>,
-    /// The last change of binary that a trial has checked, as `[from, to]`, and the entries with
-    /// content that it found safe. They need no further trial for the same change.
+    /// The last change of binary that a trial has checked, as `[from, to]`, and the non-empty entries
+    /// that the change does not endanger. These entries need no further trial for the same change.
     pub cleared: Option<([Digest; 2], BTreeSet<String>)>,
 }
 
-/// The files that a new release wrote before any client reached it. A rollback may drop this
-/// content, because no client's data is in it.
+/// A listing of the other files as a new release wrote them before any client reached it. A rollback may
+/// drop this content, because no client's data is in it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Baseline {
     /// The previous binary and the new one.
     pub binaries: [Digest; 2],
-    /// The listing comes from a rehearsal, and not from the real restart. Both are kept, because
-    /// only a rehearsal shows what the release writes when it stops.
+    /// The listing comes from a rehearsal, and not from the real restart. The host keeps a baseline of
+    /// each kind, because only a rehearsal shows what the release writes when it stops.
     pub is_rehearsed: bool,
     pub files: OtherFiles,
 }
@@ -75,8 +77,8 @@ impl OtherFile {
 }
 
 impl History {
-    /// Stores a baseline in place of any earlier one of the same update and kind, and drops the oldest
-    /// beyond `BASELINES_MAX`. An empty baseline only removes the earlier one.
+    /// Stores a baseline in place of any earlier one with the same `binaries` and `is_rehearsed`, and
+    /// drops the oldest beyond `BASELINES_MAX`. An empty baseline only removes the earlier one.
     pub fn add_baseline(&mut self, new: Baseline) {
         self.baselines
             .retain(|old| old.binaries != new.binaries || old.is_rehearsed != new.is_rehearsed);

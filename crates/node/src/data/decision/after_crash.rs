@@ -1,18 +1,21 @@
-//! Judges what a database holds after it has exited outside a planned restart (R24, R31).
+//! Decides whether a database has lost data in an exit outside a planned restart, such as a crash.
 //!
-//! Clients have had access since the last reading, so a lower count proves nothing. A torn file is
-//! reported as soon as it is found. This function adds what only the next run's count shows:
+//! A *run* is one process of the database. A *reading* is a count of the records of each *model* (a kind
+//! of data, such as `sql`). `judge` compares the last reading of the run that exited with a reading of
+//! the next run. Clients may have deleted records between the two, so a lower count alone proves no loss:
 //!
-//! | The model | Result |
+//! | In the next run, the model | Result |
 //! |---|---|
-//! | Has a file from which the next run reads nothing | A loss |
+//! | Has a file that the database does not read | A loss |
 //! | Is empty, and the run that exited left a valid file without records | No loss: clients emptied it |
 //! | Is empty, and no run has written its file since the last reading | A possible loss |
-//! | Is empty otherwise, after a crash | A possible loss |
-//! | Is empty otherwise, after a clean stop | A possible loss only if the binary has changed, or another model is empty too |
+//! | Is empty in any other case, after a crash | A possible loss |
+//! | Is empty in any other case, after a clean stop | A possible loss only if the binary has changed, or another model is empty too |
 //! | Has fewer records | No loss |
 //!
-//! After a crash, a lower count that is no loss is still a finding.
+//! After a crash, a lower count that is no loss is still reported to the operator, as `FewerAfterCrash`.
+//! A model with a *torn* file, one that the exit left empty or cut off, is skipped here, because the host
+//! reports that file as soon as it finds it.
 
 use std::collections::BTreeSet;
 
@@ -23,27 +26,33 @@ use aegis_updates_model::plans::data_policy::SQL;
 
 /// What is known about a run that has exited.
 pub(crate) struct Exit<'a> {
-    /// Its last reading.
+    /// The run's last reading.
     pub held: &'a Reading,
+    /// The models whose files the run left torn, valid (`written`) or large enough to hold records
+    /// (`filled`), and those whose files the next run has replaced (`rewritten`).
     pub files: &'a ExitFiles,
-    /// It crashed or was killed. Otherwise an operator or a reboot stopped it.
+    /// The run crashed or was killed. Otherwise an operator or a reboot stopped it.
     pub is_crash: bool,
     /// The next run has a binary that was installed outside a plan.
     pub is_binary_replaced: bool,
-    /// The copy that has its earlier files.
+    /// The copy of the data directory from before the exit, which a finding names for the operator.
     pub copy: Option<&'a CopyId>,
 }
 
-/// Compares what the next run holds (`actual`) with the last reading.
+/// Compares the next run's reading (`actual`) with the last reading, and returns at most one finding for
+/// each model.
 pub(crate) fn judge(exit: &Exit<'_>, actual: &Reading) -> Vec<Finding> {
     let unreadable = models_of(&exit.held.unread_by(actual));
     let mut models = Vec::from_iter(exit.held.models.keys());
-    // A model that the binary does not serve is unknown, and not empty.
+    // Skip the torn models, and those that the next run has no count for: their content is unknown, not
+    // empty.
     models.retain(|model| actual.items(model).is_some() && !exit.files.torn.contains(*model));
-    // The files that a replaced binary skips are still there, and `records::replacement` follows them.
+    // A binary that was installed outside a plan may skip files without destroying them. That is no loss
+    // yet, and `records::replacement` tracks those files.
     models.retain(|model| !(exit.is_binary_replaced && unreadable.contains(*model)));
     let emptied = models.iter().filter(|it| exit.is_emptied(it, actual));
-    // A worker empties its queue. Several models at once suggest a start on the wrong directory.
+    // Clients can empty one model, as a worker empties its queue. Several empty models at once suggest
+    // that the database was started on the wrong directory.
     let are_several_empty = emptied.count() > 1;
 
     let judge_model = |model: &String| {
@@ -65,7 +74,8 @@ pub(crate) fn judge(exit: &Exit<'_>, actual: &Reading) -> Vec<Finding> {
 }
 
 impl Exit<'_> {
-    /// Whether the records of a whole file are gone, and cannot all have expired.
+    /// Whether all records of the model, or a whole SQL database, are gone, and expiry cannot explain
+    /// that.
     fn is_emptied(&self, model: &str, actual: &Reading) -> bool {
         let Some(loss) = self.held.loss(model, actual) else {
             return false;
@@ -78,7 +88,8 @@ impl Exit<'_> {
         (is_model_empty || is_database_gone) && !may_have_expired
     }
 
-    /// Returns why a model that has become empty may be a loss, or `None` if it is none.
+    /// Returns the cause to report for a possible loss in a model that has become empty. Returns `None`
+    /// if clients have probably emptied it.
     fn doubt_about_empty(
         &self,
         model: &str,
@@ -86,7 +97,9 @@ impl Exit<'_> {
         are_several_empty: bool,
     ) -> Option<LossCause> {
         let files = self.files;
-        // A file with tables is large even without rows. Its tables show that the next run has loaded it.
+        // An SQL file with table definitions counts as `filled` even without rows, so its size proves
+        // nothing. If the next run has tables, it has loaded that file, and the file therefore had no
+        // rows.
         let has_tables = model == SQL && !sql_databases(actual).is_empty();
         let was_left_empty =
             files.written.contains(model) && (has_tables || !files.filled.contains(model));
@@ -94,8 +107,10 @@ impl Exit<'_> {
         if was_left_empty {
             None
         } else if !has_changed {
+            // Neither run has written the file, so no deletion by a client explains the empty model.
             Some(LossCause::Unexplained)
         } else if self.is_crash {
+            // The crash may have damaged the file before the next run replaced it.
             Some(LossCause::Overwritten)
         } else {
             (self.is_binary_replaced || are_several_empty).then_some(LossCause::Unexplained)
@@ -103,7 +118,8 @@ impl Exit<'_> {
     }
 }
 
-/// Returns the SQL databases that have a table. The default database has no name.
+/// Returns the SQL databases that have a table. A table is named `database/table`, except in the default
+/// database, which is returned as `None`.
 fn sql_databases(reading: &Reading) -> BTreeSet<Option<&str>> {
     let tables = reading.items(SQL).into_iter().flat_map(|it| it.keys());
     let qualified = tables.map(|table| table.split_once('/'));

@@ -1,20 +1,25 @@
-//! Adds to a proposed start what it would lose of the *other files*: those in the data directory that
-//! belong to no *model* (kind of data) that the host can count. An example is a write-ahead log that a
-//! later release has introduced.
+//! Finds what a proposed start of the database would lose of the *other files*: those in the data
+//! directory that belong to no *model* (kind of data) that the host can count. An example is a
+//! write-ahead log (a *log*) that a later release has introduced.
 //!
 //! `evidence::file_risks` holds the rules. This module gathers their input, and turns their result into
 //! losses of the pseudo model `other-files`. Every restore that it adds comes with such a loss, so none
-//! runs without the operator's consent.
+//! runs without the operator's consent (`--accept-loss`).
 //!
 //! | Term | Meaning |
 //! |---|---|
 //! | Target, writer | The binary to start, and the one that wrote the current files |
-//! | Trial | A run of binaries on a scratch copy. Its `stops` list the other files after each clean stop |
+//! | Listing | The paths of the other files, each with a summary of its content |
+//! | Trial | A run of binaries on a scratch copy. Its `stops` hold a listing after each clean stop |
+//! | Rehearsal | The first run of this decision, with its trials, while the node still serves |
+//! | The target's own copy | The copy of the data directory from before the update that replaced the target |
 //! | Entry | A file or directory at the top of the data directory. A restore replaces whole entries |
 //! | Cleared entry | One that an earlier trial of the same two binaries has already judged |
 //!
-//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
-//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+//! The decision runs again after the drain, and once more after the database has stopped.
+//!
+//! An `ask_` call returns a fact that the host has gathered, from `facts.answers`. If the fact is
+//! missing, the call returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
 
 use std::collections::BTreeSet;
 
@@ -43,10 +48,12 @@ pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop
     let binaries = [facts.writer, facts.task.target];
     start.cleared_entries = facts.file_history.cleared(binaries);
     let already_lost = emptied_by_failed_start(facts, start)?;
-    // `survivors` is recorded by a rehearsal, the decision that precedes the drain.
+    // Only a rehearsal records `survivors` (the in-memory models that the target keeps), so its presence
+    // shows that one has run.
     let was_rehearsed = facts.survivors().is_some();
     let newly_lost = if was_rehearsed && facts.live != Live::Stopped {
-        // The files that the real stop leaves are checked next, and show more than another trial would.
+        // The rehearsal has judged the running database's files. The next useful check is the one after
+        // the real stop, which shows more than another trial would.
         Vec::new()
     } else if facts.task.is_rollback || facts.task.policy.restore_copy.is_some() {
         lost_by_rollback(facts, start)?
@@ -60,11 +67,11 @@ pub(crate) fn losses(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop
     Ok(losses)
 }
 
-/// Returns the loss in the files that a binary has emptied in an earlier attempt of this restart, if
-/// clients could reach that binary.
+/// Returns the loss in the files that an unverified binary has emptied in an earlier attempt of this
+/// restart. It applies only if clients could reach that binary (`Situation::Exposed`).
 ///
-/// A rollback restores those files, and this adds that restore to `start`. The loss is then whatever
-/// clients have written to them since.
+/// For a rollback, this adds the restore of those files to `start`. The loss is then whatever clients
+/// have written to them since the copy was made.
 fn emptied_by_failed_start(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
     let Situation::Exposed { missing, .. } = &facts.situation else {
         return Ok(None);
@@ -91,8 +98,9 @@ fn emptied_by_failed_start(facts: &Facts, start: &mut Start) -> Result<Option<Lo
 /// Returns the further losses that `--accept-loss other-files` would cause, so that the operator sees
 /// them before giving that consent.
 ///
-/// With `--restore-copy`, and in a rollback with `--skip-rehearsal`, every accepted model is restored.
-/// `other-files` then includes the models in `Layout::in_other_files`.
+/// With `--restore-copy`, and in a rollback with `--skip-rehearsal`, the host restores every model whose
+/// loss the operator accepts. Accepting `other-files` also accepts the models in
+/// `Layout::in_other_files`, so their changes since the copy would be discarded too.
 fn models_restored_by_consent(facts: &Facts) -> Result<Vec<Loss>, Stop> {
     let policy = &facts.task.policy;
     let own_copy = facts
@@ -116,7 +124,8 @@ fn possibly_changed(facts: &Facts, copy: &CopyId) -> Result<BTreeSet<String>, St
     Ok(models)
 }
 
-/// Returns the files that the new release empties in its trial. An update restores nothing.
+/// Returns the loss in the files that the new release empties in a trial, and records the cleared entries
+/// in `start`. An update restores nothing.
 fn lost_by_update(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop> {
     if facts.writer == facts.task.target || facts.task.policy.skip_rehearsal {
         return Ok(None);
@@ -129,7 +138,7 @@ fn lost_by_update(facts: &Facts, start: &mut Start) -> Result<Option<Loss>, Stop
         return Ok(None);
     }
     let stops = ask_for_clean_stops(facts, &binaries)?.map(|trial| &trial.stops[..]);
-    // Without this trial, the files are still judged after the restart.
+    // If this host cannot run the trial, report no loss. The files are still judged after the restart.
     let Some([after_old, after_new, ..]) = stops else {
         return Ok(None);
     };
@@ -154,8 +163,12 @@ fn lost_by_rollback(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop>
         let paths = risks.keys().filter(|path| kinds.contains(&risks[*path]));
         paths.cloned().collect()
     };
+    // `Unreadable` files are those that the target cannot use as they are, and `Mismatched` ones are logs
+    // that do not fit the restored models. Both are restored. The target ignores `Hidden` files, which
+    // stay.
     let to_restore = paths_with(&[Risk::Unreadable, Risk::Mismatched]);
-    // The refusal names these files. The old name of a renamed file is at risk too, but no longer exists.
+    // The loss names the files that the target will not read. `risks` also lists the old path of a
+    // renamed file, which is omitted because it no longer exists.
     let mut unread = paths_with(&[Risk::Unreadable, Risk::Hidden]);
     unread.retain(|path| rollback.now.contains_key(path));
 
@@ -163,13 +176,14 @@ fn lost_by_rollback(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop>
     let mut losses = vec![discarded_changes(source.as_ref(), unread)];
     if let Some(copy) = &source {
         // The next start replays a restored log over the current models, which can overwrite newer
-        // values. The models are not restored with it, because that would discard even more.
+        // values, so those models count as losses too. They are not restored with the log, because that
+        // would discard even more.
         if rollback.revives_log(&to_restore) {
             let logged = &facts.layout.restorable - &facts.layout.in_other_files;
             let overwritten = &possibly_changed(facts, copy)? & &logged;
             losses.extend(uncounted_changes(&overwritten));
         }
-        // A running database's files may still change, so the decision after its stop selects them.
+        // A running database's files may still change, so the restore is added only once it has stopped.
         if facts.live == Live::Stopped {
             add_restore(start, copy, &to_restore);
         }
@@ -177,7 +191,8 @@ fn lost_by_rollback(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop>
     Ok(losses)
 }
 
-/// Returns the copy that the files return to: the one of the restored models, or else the target's own.
+/// Returns the copy from which other files are restored: the one from which `start` restores models, or
+/// else the target's own.
 fn source_copy(facts: &Facts, start: &Start) -> Option<CopyId> {
     let own = facts.targets_copy(CopyKind::BeforeUpdate);
     start.restored_copy().or(own).cloned()
@@ -210,7 +225,8 @@ fn gather_listings<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollbac
         restores_models: restored.is_some(),
         target_reads_less: false,
     };
-    // Trials are slow, so they are skipped if every changed file is cleared. A log is always judged.
+    // Trials are slow, so they are skipped if every file that differs from the copy (`suspects`) is in a
+    // cleared entry. A file that is named like a log never counts as cleared.
     let is_cleared =
         |path: &&str| start.cleared_entries.contains(entry_of(path)) && !has_wal_name(path);
     if rollback.suspects().iter().all(is_cleared) {
@@ -222,8 +238,9 @@ fn gather_listings<'a>(facts: &'a Facts, start: &Start) -> Result<Option<Rollbac
     }
 }
 
-/// Adds what each binary leaves of a stopped database's files. Each runs alone, because the writer's
-/// start would apply a log that the target has to face.
+/// For a stopped database, tries the writer and the target on the files, and adds to `known` the listing
+/// that each leaves, and whether the target counts fewer records. The trials are separate: in a joint
+/// one, the writer would apply and empty a log that the target will find at the real start.
 fn add_separate_trials<'a>(
     facts: &'a Facts,
     mut known: Rollback<'a>,
@@ -242,9 +259,9 @@ fn add_separate_trials<'a>(
     Ok(known)
 }
 
-/// Adds what the writer and then the target leave of a running database's files. That database may not
-/// have saved or emptied its log yet, so the writer's stop in the trial stands in for the real one.
-/// Returns `None` if the trial has no such stop.
+/// For a running database, tries the writer and then the target on one copy, and adds to `known` the
+/// listing that each leaves. The database may not have saved or emptied its log yet, so the writer's stop
+/// in the trial stands in for the real stop. Returns `None` if the trial did not get that far.
 fn add_joint_trial<'a>(
     facts: &'a Facts,
     mut known: Rollback<'a>,
@@ -259,7 +276,8 @@ fn add_joint_trial<'a>(
     Ok(Some(known))
 }
 
-/// Describes the loss by the files that the target cannot read, or else by the copy that replaces them.
+/// Returns the loss of a rollback. It names the files that the target cannot read (`unread`). If there
+/// are none, it names the copy `source`, because the changes since that copy are discarded.
 fn discarded_changes(source: Option<&CopyId>, unread: Vec<String>) -> Loss {
     let amount = match source {
         Some(copy) if unread.is_empty() => Amount::ChangesSince(copy.clone()),
@@ -301,8 +319,8 @@ fn ask_for_clean_stops<'a>(
     let trial = Trial::with_stops(&facts.files(), binaries);
     match facts.answers.trials.get(&trial) {
         None => Err(Stop::Ask(Question::Trial(trial))),
-        // The trial was interrupted. Continuing without it could ask the operator to accept a loss that
-        // another attempt would rule out.
+        // The trial was interrupted, so the start is refused with that error. Continuing without the
+        // trial could ask the operator to accept a loss that a repeated trial would rule out.
         Some(Err(why @ DataError::Failed { .. })) if !facts.task.policy.skip_rehearsal => {
             Err(Objection::Failed(why.clone()).into())
         }

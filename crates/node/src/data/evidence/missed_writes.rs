@@ -1,8 +1,13 @@
-//! Decides whether a node missed replicated writes in an outage that no listener covered during a plan.
+//! Decides whether a node missed replicated writes in an outage during a plan.
 //!
-//! Such an outage is a possible loss until it is proven harmless. Equal row counts are no proof, because
-//! an `UPDATE` changes none. The proof is that every peer's SQL files have the digest that they had
-//! before the outage, so no peer has had a write to send.
+//! Peers replicate their SQL writes to the node. While its database is down, a helper process (the
+//! *listener*) normally stores those writes. An *outage* is a period in which neither received them, such
+//! as a reboot.
+//!
+//! An outage is a possible loss until it is proven harmless. Equal row counts are no proof, because an
+//! `UPDATE` changes no count. The proof is that every peer's SQL files have the digest that they had
+//! before the outage, so no peer has had a write to send. A *gap* is a difference between a table's row
+//! count on this node and on the peers.
 
 use std::collections::BTreeMap;
 
@@ -10,9 +15,10 @@ use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::table_gaps::TableGaps;
 use serde::{Deserialize, Serialize};
 
-/// How long a report waits for the database to return.
+/// How long the host waits for the database to return, before it reports a possible loss.
 const RETURN_TIMEOUT_MS: u64 = 120_000;
-/// How long it then waits for the peers. After a boot, the network may come up after the database.
+/// How long the host waits for the peers' evidence once the database has returned. After a boot, the
+/// network may come up later than the database.
 const PEERS_TIMEOUT_MS: u64 = 20_000;
 
 /// The digest of each peer's SQL files. A peer that has not provided one has no entry.
@@ -34,7 +40,8 @@ impl SqlDigests {
         self.0.is_empty()
     }
 
-    /// Compares these digests from before an outage with the present ones.
+    /// Compares these digests from before an outage with the `present` ones, for each of the `peers`. An
+    /// empty list of peers proves nothing, and so yields `MayHaveChanged`.
     pub fn compare(&self, present: &Self, peers: &[String]) -> PeersSql {
         let mut result = match peers.is_empty() {
             true => PeersSql::MayHaveChanged,
@@ -55,20 +62,23 @@ impl SqlDigests {
 #[derive(Debug, Clone)]
 pub struct Evidence {
     pub peers: PeersSql,
-    /// The gaps in the tables that were level before.
+    /// The gaps in the tables that had as many rows as the peers' before the outage.
     pub gaps: TableGaps,
     /// Every table could be compared with every peer's.
     pub is_compared: bool,
 }
 
+/// What to report about an outage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
     NothingMissed,
+    /// The row counts show no gap, but the digests do not prove that no write was missed.
     PossibleLoss,
+    /// These tables differ from the peers'.
     Gaps(TableGaps),
 }
 
-/// Returns the verdict while the outage lasts, or `None` to wait for its end.
+/// Returns the verdict on an outage that has lasted `waited_ms` so far, or `None` to wait for its end.
 pub fn judge_ongoing(waited_ms: u64) -> Option<Verdict> {
     (waited_ms >= RETURN_TIMEOUT_MS).then_some(Verdict::PossibleLoss)
 }
@@ -77,16 +87,19 @@ pub fn judge_ongoing(waited_ms: u64) -> Option<Verdict> {
 pub fn judge_ended(evidence: Evidence, waited_ms: u64) -> Option<Verdict> {
     let Evidence { peers, gaps, .. } = evidence;
     match peers {
-        // A power cut can also lose writes that had arrived before the outage.
+        // Missing rows are a loss even if the peers are unchanged, because a power cut can also lose
+        // writes that had arrived before the outage.
         _ if gaps.lacks_rows() => Some(Verdict::Gaps(gaps)),
         // No peer has deleted a row, so any extra rows are this node's own.
         PeersSql::Unchanged => Some(Verdict::NothingMissed),
+        // A peer may have written. Report that once the tables are compared, or once the wait is over.
         PeersSql::MayHaveChanged if evidence.is_compared => Some(unproven(gaps)),
         _ if waited_ms >= PEERS_TIMEOUT_MS => Some(unproven(gaps)),
         PeersSql::MayHaveChanged | PeersSql::Unknown => None,
     }
 }
 
+/// Returns the verdict on an outage that could not be proven harmless.
 fn unproven(gaps: TableGaps) -> Verdict {
     match gaps.is_empty() {
         true => Verdict::PossibleLoss,

@@ -1,14 +1,19 @@
 //! Prepares a drained node for a stop that an operator makes, such as a reboot of its host.
 //!
-//! The host cannot tell when that stop comes, so it does a restart's work during the drain:
+//! The host cannot tell when that stop will come, so it does two things during the drain:
 //!
-//! 1. `check_stop` refuses the drain if a stop would lose data that `--accept-loss` does not cover.
-//! 2. `export_for_reboot` saves what Aegis forgets when it restarts: the secrets in its vault, and
-//!    the settings of its shield (its request filter).
+//! 1. `check_stop` refuses the drain if a stop would lose data, unless the operator has consented to that
+//!    loss with `--accept-loss`.
+//! 2. `export_for_reboot` saves what Aegis forgets when it restarts: the secrets in its vault, and the
+//!    settings of its shield (its request filter).
 //!
-//! Afterwards, `catch_up` imports them into the next process, as it does after a crash. The restore
-//! of a database backup is prepared in the same way. The *carry* is the stored record of the
-//! export, and of the process that has the secrets.
+//! After the stop, the procedure `catch_up` imports the export into the next process, as it does after a
+//! crash. A stop for the restore of a database backup is prepared in the same way, with
+//! `check_backup_restore` as the first step.
+//!
+//! The *carry* is the stored record of the export, and of the process that has the secrets. A `Step`
+//! holds the host and its stored records for one procedure. `answer` runs a decision function, and
+//! gathers each further fact that the function asks for.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::text::format_names;
@@ -60,8 +65,9 @@ pub enum RebootNote {
     NeighborUnchecked(String),
 }
 
-/// Fails if stopping the database would lose data that `policy` does not accept. Otherwise returns
-/// the accepted losses. It stores no records and starts no binary, so a preview can call it.
+/// Fails if stopping the database would lose data that `policy` does not accept. Otherwise returns the
+/// findings for the operator, including the accepted losses. It stores no records and does not restart
+/// the database, so a preview can call it.
 pub async fn check_stop(
     host: &mut impl DataHost,
     policy: &DataPolicy,
@@ -84,13 +90,14 @@ pub async fn check_stop(
     };
     match answer(step.host, facts, decide_manual_stop).await {
         Ok((start, _)) => Ok([start.findings, writes?].concat()),
-        // Ask for both consents at once, so that the operator's next attempt succeeds.
+        // The stop needs consent, and so do the missed writes. Ask for both at once, so that the
+        // operator's next attempt succeeds.
         Err(objection) if writes.is_err() => Err(with_consent_to_miss_writes(objection)),
         Err(objection) => Err(objection),
     }
 }
 
-/// Like `check_stop`, for the restore of a database backup that `target` will read.
+/// Like `check_stop`, for the restore of a database backup that the binary `target` will read.
 pub async fn check_backup_restore(
     host: &mut impl DataHost,
     policy: &DataPolicy,
@@ -109,8 +116,9 @@ pub async fn check_backup_restore(
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Gathers the facts about a stop of the running binary, for which `task` returns the task. Returns
-    /// `None` if the database is down or has no counts.
+    /// Counts the records and gathers the other facts for a decision about a stop. `task` builds the
+    /// request for that decision from the running binary's digest. Returns `None` if the database is
+    /// down, or has no API with which to count its records.
     async fn observe_stop(
         &mut self,
         task: impl FnOnce(Digest) -> DataTask,
@@ -124,8 +132,8 @@ impl<H: DataHost> Step<'_, H> {
         }
         let task = task(binary);
         let mut facts = self.observe(&task, process, Sampling::Once).await?;
-        // In a rehearsal, `export_memory` writes nothing, and only finds out what an export would
-        // lack.
+        // The stop is only being checked. With this stage, `export_memory` writes nothing, and only finds
+        // out what an export would lack.
         facts.stage = Stage::Rehearsal;
         let (_, facts) = self.export_memory(facts).await?;
         Ok(Some(facts))
@@ -134,8 +142,9 @@ impl<H: DataHost> Step<'_, H> {
 
 /// Exports what the database holds only in memory, and returns the notes for the operator.
 ///
-/// Fails after a temporary error, so that the caller retries. If the database refuses the export,
-/// that becomes a note, because `check_stop` has already required consent for the loss.
+/// A database that is down, or that keeps nothing only in memory, needs no export. After a temporary
+/// error this fails, so that the caller retries. If the database refuses the export, the refusal becomes
+/// a note, because `check_stop` has already required consent for the loss.
 pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNote>, DataError> {
     let mut step = Step::load(host).await?;
     let Process::Running(_) = step.host.observe_process().await? else {
@@ -160,15 +169,18 @@ pub async fn export_for_reboot(host: &mut impl DataHost) -> Result<Vec<RebootNot
             step.records.record_countable(true);
         }
         Err(why) if why.is_interruption() => return Err(why),
-        // The database has no vault.
+        // The database has no vault API, and has stored no secrets (`is_in_use`), so there is nothing to
+        // export.
         Err(DataError::NotCountable) if !memory.is_in_use() => {}
         Err(why) => {
-            // Record that this process has secrets, so that `catch_up` reports their loss. If an
-            // earlier export has secrets, keep the older record, or that export would appear to be
-            // current.
+            // Record the state of this process's secrets, so that `catch_up` reports their loss after the
+            // stop. If an earlier export has secrets, keep the state that was recorded with it. A newer
+            // state would hide that the secrets have changed since that export.
             if carry.export().secrets == 0 {
                 carry.follow(memory, None);
             }
+            // A database with a data directory shows its secrets in its files. If they show none, only
+            // the settings are at risk.
             notes.push(if memory.is_in_use() || storage != Storage::Directory {
                 RebootNote::NotExported(why)
             } else {

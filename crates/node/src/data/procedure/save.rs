@@ -1,16 +1,19 @@
 //! Copies the data directory of the stopped database, so that neither a restore nor the next binary can
 //! destroy the only instance of any record. An existing copy is never overwritten.
 //!
+//! The *live files* are those in the data directory. The *origin* is the last binary whose data was
+//! verified, and the *origin's copy* holds the files that it left.
+//!
 //! | Kind of copy | Holds |
 //! |---|---|
-//! | `BeforeUpdate` | The files of the *origin*, the last binary whose data was verified. A rollback restores parts of it |
-//! | `WholeDirectory` | The same, if the update has `--back-up-data`. A rollback restores all of it |
+//! | `BeforeUpdate` | The origin's files. A rollback restores parts of this copy |
+//! | `WholeDirectory` | The origin's files, if the update has `--back-up-data`. A rollback restores all of this copy |
 //! | `Replaced` | The files that a rollback, a restore or a retry is about to change |
 //!
-//! If the daemon crashes, this step is repeated and reuses the copy whose ID is in `Pending::save`. That
-//! copy still equals the live files, because no binary has run since: the host blocks the start while a
-//! decision is pending (`Records::delays_start_of`). Only an operator who lifts that block by hand can
-//! break this rule.
+//! Before the copy, the host stores its decision on what to restore and start (`Pending`), with the
+//! copy's ID. If the daemon crashes, this step is repeated and reuses that copy. The copy still equals
+//! the live files, because the host lets no binary start while a decision is pending
+//! (`Records::delays_start_of`), unless an operator lifts that block by hand.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{CopyId, CopyKind, DataError, DataTask, Fence, Start, Storage};
@@ -23,7 +26,8 @@ use crate::data::records::Pending;
 /// Why a binary is started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Purpose<'a> {
-    /// An update with `--back-up-data`: the copy to make, and the binary that it belongs to.
+    /// An update with `--back-up-data`. Holds the ID of the copy to make, and the copy's *owner*: the old
+    /// binary, to which a rollback returns by restoring that copy.
     BackedUpUpdate(&'a CopyId, Digest),
     Rollback,
     /// Any other update or restart.
@@ -31,8 +35,8 @@ pub enum Purpose<'a> {
 }
 
 impl<H: DataHost> Step<'_, H> {
-    /// Records the `pending` decision, and copies the live files. A failed copy fails the start, unless it
-    /// `is_optional`.
+    /// Records the `pending` decision, and copies the live files. Fails if the copy fails, unless
+    /// `is_optional` allows the start without it.
     ///
     /// Returns the copy, if one was made, and the current fence: the period in which clients are shut out.
     /// While that fence lasts, the copy is known to hold every client's write.
@@ -51,7 +55,8 @@ impl<H: DataHost> Step<'_, H> {
         // The binary that last ran on the files. The copy is labeled with it.
         let writer = restart.last_binary();
         let is_origin = restart.needs_origin_copy();
-        // One copy serves as both the origin's and the `--back-up-data` copy if their files are the same.
+        // If the live files are the origin's and their writer owns the `--back-up-data` copy, one copy
+        // serves both purposes.
         let backup_id = match purpose {
             Purpose::BackedUpUpdate(id, owner) if is_origin && owner == writer => Some(id),
             Purpose::BackedUpUpdate(..) | Purpose::Rollback | Purpose::Other => None,
@@ -63,7 +68,8 @@ impl<H: DataHost> Step<'_, H> {
         // The ID is stored first, so that a repeat after a crash makes no second copy.
         self.records.reserve_copy(&id)?;
         self.store().await?;
-        // Installing data that was converted for an older binary discards nothing.
+        // A restore of data that was converted for an older binary discards no records, so a start with
+        // only such restores still counts as a plain update.
         let is_plain_update =
             !task.is_rollback && start.restores.iter().all(|it| it.copy.is_converted());
         let kind = if backup_id == Some(&id) {
@@ -73,7 +79,8 @@ impl<H: DataHost> Step<'_, H> {
         } else {
             CopyKind::Replaced
         };
-        // Read before the copy. A fence that is raised later would not prove that the copy is current.
+        // Read the fence before the copy. One that is raised later would not prove that the copy is
+        // current.
         let fence = self.host.fence();
         let mut saved = self.host.save(&id, kind, writer).await;
         // On a full disk, delete the copies that this restart does not need, and try once more.
@@ -92,8 +99,9 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Returns an unused ID for the copy. A `--back-up-data` copy has a name, and the files that its restore
-    /// replaces are named after it. Any other copy, or one whose name is taken, gets the next number.
+    /// Returns an unused ID for the copy. A `--back-up-data` copy gets `backup_id`. If `start` restores
+    /// such a copy, the copy of the replaced files gets an ID derived from the restored one. Any other
+    /// copy, or one whose ID is taken, gets the next number.
     async fn allocate_id(
         &mut self,
         start: &Start,
@@ -109,8 +117,8 @@ impl<H: DataHost> Step<'_, H> {
         Ok(unused.unwrap_or(number))
     }
 
-    /// Makes the `--back-up-data` copy, unless `save` or an earlier attempt has made it. `owner` is the
-    /// binary whose rollback restores the copy, which need not be the one that ran last.
+    /// Makes the `--back-up-data` copy `id`, unless `save` or an earlier attempt has made it. A rollback
+    /// to the binary `owner` restores that copy. `owner` need not be the binary that ran last.
     pub(super) async fn ensure_whole_copy(
         &mut self,
         id: &CopyId,
@@ -122,8 +130,9 @@ impl<H: DataHost> Step<'_, H> {
             // A's copy and failed, and a new plan now updates to C. The live files are B's, so a rollback
             // to A must still restore the first copy.
             //
-            // The live files are kept too, as `Replaced`. A may have written them after all, if it has
-            // served in between and `retire_whole_copies` has yet to delete its outdated copy.
+            // The live files are copied too, as `Replaced`, because they may be newer files of A. That
+            // happens if A has served again since its copy was made, and the cleanup
+            // (`retire_whole_copies`) has not deleted that outdated copy yet.
             Some(_) => {
                 self.records.retain_replaced(id, self.host.unix_ms());
                 self.store().await?;

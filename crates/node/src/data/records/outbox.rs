@@ -1,8 +1,13 @@
-//! What the checks between restarts have found, until the ledger has it.
+//! The *outbox*: the findings of the data checks between planned restarts, such as a loss after a crash.
+//! It keeps them until they are in the *ledger*, the durable record from which the host reports to the
+//! cluster.
 //!
-//! A check stores its findings here, in the same write as the state that they follow from. The host
-//! passes them to its state machine, waits until the ledger is on disk, and then confirms them. A
-//! daemon that is killed in between reports a finding twice, and never loses one.
+//! A check stores its findings here, in the same write as the state that they follow from. The host gets
+//! them from `delivery`, waits until the ledger has them on disk, and then calls `confirm_delivery`. If
+//! the daemon is killed in between, a finding is reported twice, but it is never lost.
+//!
+//! The losses of data that a process held only in memory, such as secrets, are delivered in the same way.
+//! They are stored in the *carry*, the record of the export and import of that data.
 
 use aegis_updates_model::data::{Finding, LostData};
 use serde::{Deserialize, Serialize};
@@ -14,7 +19,7 @@ use super::Records;
 pub(super) struct Outbox {
     /// The findings after an exit of the database.
     findings: Vec<Finding>,
-    /// The files that a binary which was installed outside a plan has overwritten. They are reported
+    /// The losses in files that were overwritten by a binary installed outside a plan. They are reported
     /// only between plans, because a loss would pause the plan that replaces that binary.
     overwritten: Vec<LostData>,
     /// The replicated writes that were missed outside a plan. They are reported only between plans too.
@@ -27,7 +32,7 @@ pub(super) struct Outbox {
 pub struct Delivery {
     /// The findings after an exit, including its losses of stored records.
     pub findings: Vec<Finding>,
-    /// The other losses.
+    /// The losses of data in memory, of overwritten files and of replicated writes.
     pub losses: Vec<LostData>,
 }
 
@@ -65,7 +70,7 @@ impl Records {
     pub fn delivery(&self, is_between_plans: bool) -> Delivery {
         let mut delivery = Delivery::default();
         delivery.findings.clone_from(&self.outbox.findings);
-        // The comparison of a planned restart reports these itself.
+        // During a planned restart, the check after that restart reports the losses of data in memory.
         if self.carry_between_restarts().is_some() {
             delivery.losses = self.memory_losses();
         }
@@ -75,7 +80,7 @@ impl Records {
         delivery
     }
 
-    /// Forgets what has reached the ledger.
+    /// Removes the findings and losses in `delivered`, which the ledger now has.
     pub(crate) fn confirm_delivery(&mut self, delivered: &Delivery) {
         let outbox = &mut self.outbox;
         outbox
@@ -84,14 +89,15 @@ impl Records {
         for losses in [&mut outbox.overwritten, &mut outbox.missed_writes] {
             losses.retain(|it| !delivered.losses.contains(it));
         }
+        // The carry can only clear all of its losses, so keep them if one was added since the delivery.
         let memory_losses = self.memory_losses();
         if memory_losses.iter().all(|it| delivered.losses.contains(it)) {
             self.carry.clear_losses();
         }
     }
 
-    /// Returns the unreported losses of what a process held only in memory. The carry stores them,
-    /// because the export at a shutdown runs without these records.
+    /// Returns the unreported losses of what a process held only in memory. The carry stores them, and
+    /// not the outbox, because the export at a shutdown runs separately and updates only the carry.
     pub fn memory_losses(&self) -> Vec<LostData> {
         self.carry.losses()
     }
@@ -101,7 +107,8 @@ impl Records {
         self.outbox.findings.as_slice()
     }
 
-    /// Hands the findings after an exit to the comparison of a planned restart, which reports them.
+    /// Removes and returns the findings after an exit, so that the check after a planned restart can
+    /// report them with its own.
     pub(crate) fn take_crash_findings(&mut self) -> Vec<Finding> {
         std::mem::take(&mut self.outbox.findings)
     }

@@ -1,7 +1,14 @@
-//! Remembers the data files that the database's binary cannot read, if that binary was installed
-//! outside a plan, for example by a package manager. Such a binary has passed no data checks, and
-//! may skip a file and later overwrite it. `procedure::replacement` finds those files, and `status`
-//! reports them until the finding ends:
+//! Remembers the data files that the database's binary cannot read, if that binary was installed outside
+//! a plan, for example by a package manager. Such a *replaced* binary has passed no data checks. It may
+//! *skip* a file, which means that it starts without loading it, and later overwrite that file.
+//!
+//! - The *finding* (`Unread`) is such a binary and the files that it skips.
+//! - A *model* is a kind of data, such as `documents`. A *reading* is a count of each model's records.
+//! - The *reader* is the last binary that is known to read all the data.
+//! - The *writer* is the binary that was last seen running on the data.
+//! - A *trial* runs a binary on a private copy of the data.
+//!
+//! `procedure::replacement` finds the skipped files, and `status` reports them until the finding ends:
 //!
 //! | A finding ends when | Result |
 //! |---|---|
@@ -9,12 +16,6 @@
 //! | Another binary reads the files | Nothing was lost |
 //! | A plan with `--accept-loss` for the model verifies the node | The loss is accepted |
 //! | The same binary no longer skips the files | They were overwritten or removed, which is a loss |
-//!
-//! - A *model* is a kind of data, such as `documents`. A *reading* is a count of each model's
-//!   records.
-//! - The *reader* is the last binary that is known to read all the data.
-//! - The *writer* is the binary that was last seen running on the data.
-//! - A *trial* runs a binary on a private copy of the data.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,15 +25,16 @@ use serde::{Deserialize, Serialize};
 
 use super::{Records, Restart};
 
-/// File names by model. No entry is empty.
+/// File names by model. No model has an empty set.
 pub(crate) type ModelFiles = BTreeMap<String, BTreeSet<String>>;
 
+/// What the host stores about a replaced binary.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Replacement {
-    /// The reader, if it may differ from `Records::writer`. It is stored separately, because even
-    /// the preview of a plan makes the running binary the writer, whether or not it reads
-    /// everything.
+    /// The reader. `None` means that the writer (`Records::writer`) is also the reader. The two can
+    /// differ, because even the preview of a plan records the running binary as the writer, whether or
+    /// not that binary reads all the data.
     reader: Option<Digest>,
     unread: Option<Unread>,
 }
@@ -46,10 +48,10 @@ struct Unread {
     files: ModelFiles,
 }
 
-/// Returns the files that the binary of `reading` skips, compared with a trusted `reference`.
+/// Returns the files that were skipped in `reading`, but not in the trusted reading `reference`.
 ///
-/// A file that `reference` skips too was already damaged. A model that the binary does not support
-/// is ignored if `reference` has no records in it.
+/// A file that both readings skipped was already damaged. A model that the binary of `reading` does not
+/// support is ignored if `reference` has no records in it.
 pub(crate) fn newly_skipped(reference: &Reading, reading: &Reading) -> ModelFiles {
     let skipped = |model: &String| {
         let is_unused = reading.lacks(model) && reference.total_with_expiring(model) == Some(0);
@@ -73,7 +75,9 @@ impl Records {
         self.replacement.reader.or(self.writer)
     }
 
-    /// Whether the check of a replaced binary has anything to examine.
+    /// Whether the host must check for skipped files: the running or the installed binary is not the
+    /// reader, or a finding is open. A planned restart has its own checks, and an uncountable database
+    /// allows none.
     pub(crate) fn needs_replacement_check(&self, running: Digest, installed: Digest) -> bool {
         let is_unchanged = self.reader() == Some(running) && installed == running;
         let has_finding = self.replacement.unread.is_some();
@@ -114,29 +118,30 @@ impl Records {
         });
     }
 
-    /// Stores the current reader before an unchecked `writer` is recorded. `reader` would otherwise
-    /// fall back to that writer, and it would never be checked.
+    /// Stores the current reader, before the caller records `writer` as the new writer. Without this,
+    /// `reader()` would fall back to the new writer, which would then be trusted without a check.
     pub(super) fn keep_reader(&mut self, writer: Digest) {
         if self.writer != Some(writer) {
             self.replacement.reader = self.reader();
         }
     }
 
-    /// Updates the finding with a count of the running `binary`, and drops the files that it does
-    /// not skip. If the same binary skipped them before, they have been overwritten or removed,
-    /// which is reported as a loss.
+    /// Updates the finding with a `reading` of the running `binary`, and drops the files that the binary
+    /// does not skip. If the same binary skipped such a file before, it cannot have learned to read it.
+    /// The file was therefore overwritten or removed, which is reported as a loss.
     pub(crate) fn review_unread(&mut self, binary: Digest, reading: &Reading) {
-        // A finding about another binary that is only installed stays as it is.
+        // If the finding is about another binary that is installed but has not started, this reading does
+        // not affect it.
         let is_affected = |it: &mut Unread| it.has_started || it.binary == binary;
         let Some(mut unread) = self.replacement.unread.take_if(is_affected) else {
             return;
         };
-        // The binary that reads everything is back, so the finding ends.
+        // The reader is running again, so the finding ends.
         if self.reader() == Some(binary) {
             return;
         }
-        // If only a trial saw the file, clients may have dropped its collection since then, so the
-        // restart is not blamed.
+        // If the finding comes only from a trial, clients may have deleted the file's data before the
+        // binary started. The cause of the loss is then unknown.
         let cause = match unread.has_started {
             true => LossCause::Restart,
             false => LossCause::Unexplained,
@@ -155,10 +160,11 @@ impl Records {
         self.record_unread(binary, true, unread.files);
     }
 
-    /// Updates the finding once a planned restart has verified `binary`.
+    /// Updates the finding once the planned restart `ended` has verified `binary`.
     ///
-    /// That verification compares only the records that the stopped binary could read, so it does
-    /// not clear the files that were skipped before. Only consent to their loss does.
+    /// That verification compares only the records that the stopped binary could read, so it proves
+    /// nothing about the files that were skipped before the restart. They stay in the finding, unless the
+    /// operator has accepted the loss of their model.
     pub(super) fn settle_replacement(&mut self, ended: &Restart, binary: Digest) {
         let replacement = &mut self.replacement;
         if let Some(unread) = &mut replacement.unread {
@@ -167,11 +173,13 @@ impl Records {
         }
         let was_accepted = |it: &mut Unread| it.files.is_empty();
         let is_accepted = replacement.unread.take_if(was_accepted).is_some();
+        // A finding about a binary that never started ends too, because the plan has installed `binary`.
         replacement.unread.take_if(|it| !it.has_started);
         if replacement.unread.is_some() {
             self.keep_reader(binary);
         } else if is_accepted || ended.origin().binary != binary {
-            // The verified binary becomes the writer, and so the reader.
+            // The operator has accepted the loss, or the plan has verified a change of binary. `binary`
+            // is about to become the writer, and clearing this field makes it the reader too.
             replacement.reader = None;
         }
     }

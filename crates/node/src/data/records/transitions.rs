@@ -1,19 +1,24 @@
-//! Every change to a `Restart`, the stored record of a database restart whose data is not verified
-//! yet. A transition that returns `WrongState` has changed nothing. The usual order is:
+//! Every change to a `Restart`, the stored record of a database restart whose data is not verified yet.
+//! It is `Planned` until a binary is allowed to start, and `Started` from then on. A transition that
+//! returns `WrongState` has changed nothing. The usual order is:
 //!
-//! 1. `begin_attempt`: a task (an update, a retry or a rollback) is about to stop the database.
-//! 2. `record_decision`: the host has decided what to copy and restore while it is down.
-//! 3. `record_start`, then `end_restores`: the files are copied, then restored, and a binary may
-//!    start.
-//! 4. `end_compared`: `verify` has accepted the data. Otherwise `record_unverified` stores what is
-//!    missing, and the next attempt continues the same restart.
+//! 1. `begin_attempt`: a *task* (an update, a retry or a rollback) is about to stop the database.
+//! 2. `record_decision`: the host has decided what to copy and restore while the database is down.
+//! 3. `record_start`: the data directory is copied, and the restores may begin.
+//! 4. `end_restores`: the restores have ended, and the task's binary (the *target*) may start.
+//! 5. `end_compared`: the procedure `verify` has compared the record counts with those from before the
+//!    restart, and accepts them. Otherwise `record_unverified` stores what is missing, and the next
+//!    attempt continues the same restart.
 //!
 //! Terms:
 //!
-//! - The *origin* is the last verified state: the binary, its count (a *reading*) and its copy.
+//! - The *origin* is the last verified state: the binary, its record counts (a *reading*) and its copy.
 //! - A *model* is a kind of data, such as `sql`. A *finding* is a result to report to the operator.
 //! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 //! - A *fence* identifies a period in which clients were shut out, so that none could write.
+//! - A *backup* is the copy that an update with `--back-up-data` makes. A rollback restores all of it.
+//! - A binary is *on its own files* if no other binary has written anything that they hold.
+//! - The *crash watch* is the record that tracks the database's process, to detect an unplanned exit.
 
 use std::collections::BTreeSet;
 
@@ -37,6 +42,7 @@ pub(crate) enum RestoresEnd {
 }
 
 impl LiveFiles {
+    /// No restore has changed the files in the data directory.
     const UNTOUCHED: Self = Self::Unverified {
         restores: Vec::new(),
         unfinished: Vec::new(),
@@ -97,8 +103,8 @@ impl Records {
         }
     }
 
-    /// Begins a restart from `origin`, or continues the one in progress. `accepted` are the models that
-    /// the task's consent covers.
+    /// Begins a restart from `origin`, or continues the one in progress. `is_running` states whether the
+    /// database is running, and `accepted` are the models that the task's consent covers.
     pub fn begin_attempt(
         &mut self,
         task: &DataTask,
@@ -124,8 +130,8 @@ impl Records {
         let attempts = restart.attempts_mut();
         (attempts.task, attempts.pending) = (task.clone(), None);
         attempts.accepted.extend(accepted);
-        // Remember whether the plan accepts that this node misses replicated writes while it is
-        // down. An automatic rollback (`recovery`) has no consent of its own, and inherits this.
+        // Remember whether the plan accepts that this node misses replicated writes while it is down. An
+        // automatic rollback (`recovery`) has no consent of its own, so it keeps the plan's value.
         if !task.policy.recovery {
             self.may_miss_writes = task.policy.accepts(REPLICATED_WRITES);
         }
@@ -133,7 +139,8 @@ impl Records {
         self.restart = Some(restart);
     }
 
-    /// Records that the process still ran at this time, so that its stop must write a later save.
+    /// Records that the database still ran at this time. It saves its data when it stops, so the host
+    /// expects to find a later save in the files.
     pub(crate) fn expect_save(&mut self, unix_ms: u64) -> Result<(), WrongState> {
         self.attempts_mut()?.running_at_unix_ms = Some(unix_ms);
         Ok(())
@@ -145,7 +152,7 @@ impl Records {
             .is_some_and(|it| it.attempts().running_at_unix_ms.is_some())
     }
 
-    /// Returns the time given to `expect_save`, once.
+    /// Returns the time given to `expect_save`, and clears it.
     pub(crate) fn take_expected_save(&mut self) -> Option<u64> {
         self.attempts_mut().ok()?.running_at_unix_ms.take()
     }
@@ -159,8 +166,8 @@ impl Records {
         self.record_run_exit(unix_ms);
     }
 
-    /// Records what happens once the database has stopped. A recovery without a plan has made no
-    /// attempt before this, so its restart begins here.
+    /// Records the decision on what to copy, restore and start once the database has stopped. An
+    /// automatic recovery outside a plan does not call `begin_attempt`, so its restart begins here.
     pub(crate) fn record_decision(&mut self, task: &DataTask, mut pending: Pending) -> &Restart {
         let origin = Origin::uncounted(self.writer.unwrap_or(task.target));
         let restart = self.restart.get_or_insert(Restart::planned(origin, task));
@@ -173,8 +180,9 @@ impl Records {
         restart
     }
 
-    /// Records that a `--back-up-data` copy is restored without data checks. The copy of the replaced
-    /// files is labeled with `running`, if the database runs.
+    /// Records the decision to restore the backup `copy` without data checks. `running` is the running
+    /// binary, if any. It becomes the origin's binary, so that the copy of the replaced files is labeled
+    /// with the binary that wrote them.
     pub fn plan_whole_restore(&mut self, task: &DataTask, copy: &CopyId, running: Option<Digest>) {
         let (start, fence, save) = (Start::on_whole_copy(copy), None, None);
         self.record_decision(task, Pending { start, fence, save });
@@ -183,15 +191,17 @@ impl Records {
         }
     }
 
-    /// Names the copy that the pending decision makes.
+    /// Stores the ID of the copy that the pending decision will make, so that a repeat after a crash
+    /// reuses it.
     pub(crate) fn reserve_copy(&mut self, id: &CopyId) -> Result<(), WrongState> {
         let pending = self.attempts_mut()?.pending.as_mut();
         pending.ok_or(WrongState::NoDecision)?.save = Some(id.clone());
         Ok(())
     }
 
-    /// Lets the target of the pending decision start once its restores have completed. `saved` is the
-    /// copy of the live files, and the fence at that time.
+    /// Turns the pending decision into a `Started` restart, whose target may start once the restores have
+    /// completed. `saved` is the copy that was just made of the data directory, with the fence at the
+    /// time of that copy. `fence` is the current fence.
     pub fn record_start(
         &mut self,
         saved: Option<(CopyId, Option<Fence>)>,
@@ -204,24 +214,26 @@ impl Records {
         if restart.needs_origin_copy() {
             attempts.origin.copy.clone_from(&saved);
         }
-        // If every file returns to the origin's copy, the new copy is not needed. It adds only what
-        // an unverified binary did while clients were shut out.
+        // The copies in `attempts.saved` cannot be deleted. If every file returns to the origin's copy,
+        // the new copy needs no such protection: it adds only what an unverified binary did while clients
+        // were shut out.
         let needed = saved.filter(|_| !start.returns_to_origin());
         attempts.saved.extend(needed.map(|(copy, _)| copy));
-        // The new start begins with nothing `missing`. Remember the models that the previous
-        // process lacked, so that `verify` checks them strictly.
+        // The new start begins with an empty `missing` list. Remember the models in which the previous
+        // process lacked records, so that `verify` does not take a lower count in them for a client's
+        // deletion.
         attempts.suspect.extend(models_of(restart.missing()));
         attempts.unchecked_since_unix_ms = None;
         if start.restores_backup {
-            // A `--back-up-data` copy discards the later data on purpose. Forget that data, so that
-            // no retry restores it and no comparison reports it as lost.
+            // The restore of a backup discards the later data on purpose. Forget that data, so that no
+            // retry restores it and no comparison reports it as lost.
             attempts.origin = Origin::uncounted(attempts.task.target);
             self.last_reading = None;
         }
         let files = match &start.restores[..] {
             [backup] if start.restores_backup => LiveFiles::RestoringBackup(backup.clone()),
-            // The decision does not name exactly one copy to restore, so the rollback must be
-            // repeated.
+            // The restore of a backup must name exactly one copy. Treat any other decision as an
+            // abandoned restore, so that `verify` fails until the rollback is repeated.
             _ if start.restores_backup => LiveFiles::BackupAbandoned,
             new => LiveFiles::Unverified {
                 // A return to the origin undoes the earlier restores.
@@ -244,12 +256,13 @@ impl Records {
         Ok(())
     }
 
-    /// Lets the binary that ran last start again on its own files. The stop may have lost records,
-    /// so it must be verified. Any pending decision was for another binary, and is dropped.
+    /// Lets the binary that ran last start again on its own files. The restart stays open for `verify`,
+    /// because the stop may have lost records. Any pending decision was for another binary, and is
+    /// dropped.
     ///
-    /// If the restart is `Started` already, it keeps that start's fence and consent. A newer fence
-    /// would not prove that no client wrote since its restores, and the task's consent may be for
-    /// another binary.
+    /// If the restart is `Started` already, it keeps the fence and the consent of that earlier start. A
+    /// newer fence would not prove that no client has written since that start's restores, and the
+    /// current task's consent may be for another binary.
     pub(crate) fn record_same_binary_start(&mut self) -> Result<(), WrongState> {
         let restart = self.restart_mut()?;
         restart.attempts_mut().pending = None;
@@ -257,8 +270,9 @@ impl Records {
         Ok(())
     }
 
-    /// Forgets the restores from `copy`, which the database does not allow. `verify` then neither reports
-    /// them nor expects the copy's records.
+    /// Forgets the restores from `copy`, which the host has skipped. A database with its own replication
+    /// log must not get older files, because it would lack entries that it has acknowledged. `verify`
+    /// then neither reports these restores nor expects the copy's records.
     pub(crate) fn cancel_restores_from(&mut self, copy: &CopyId) -> Result<(), WrongState> {
         let (attempts, started) = self.started_mut()?;
         match &mut started.files {
@@ -274,7 +288,8 @@ impl Records {
         Ok(())
     }
 
-    /// Ends the unfinished restores. Returns the `--back-up-data` copy if that is in place.
+    /// Records how the unfinished restores have ended. Returns the backup's ID if a backup is now
+    /// restored.
     pub(crate) fn end_restores(&mut self, end: RestoresEnd) -> Result<Option<CopyId>, WrongState> {
         let (_, started) = self.started_mut()?;
         match (&mut started.files, end) {
@@ -298,7 +313,9 @@ impl Records {
         }
     }
 
-    /// Lets an operator delete the copy that would repair half-restored files. It still does not expire.
+    /// Drops the pending decision, and lets an operator delete `copy`, which was only partly restored.
+    /// Deleting it is how the operator chooses to keep the mixed files. The copy still does not expire
+    /// automatically.
     pub(crate) fn release_copy(&mut self, copy: &CopyId) -> Result<(), WrongState> {
         let attempts = self.attempts_mut()?;
         attempts.pending = None;
@@ -306,15 +323,16 @@ impl Records {
         Ok(())
     }
 
-    /// Adds a finding for `verify` to report. An import outside a restart has no such report.
+    /// Adds a finding for `verify` to report. Does nothing outside a restart, where `verify` does not
+    /// run.
     pub(crate) fn add_finding(&mut self, finding: Finding) {
         if let Ok(attempts) = self.attempts_mut() {
             attempts.findings.push(finding);
         }
     }
 
-    /// Adds the finding that secrets or settings were imported, in place of that of an earlier
-    /// import.
+    /// Adds the finding that secrets or settings were imported into the restarted database. It replaces
+    /// the finding of any earlier import in this restart.
     pub(crate) fn record_import(&mut self, imported: Export) {
         if let Ok(Attempts { findings, .. }) = self.attempts_mut() {
             findings.retain(|it| !matches!(it, Finding::Carried(_)));
@@ -332,8 +350,9 @@ impl Records {
         Ok(())
     }
 
-    /// Continues without the origin's copy, which is gone, and reports the check that this
-    /// prevents. With a count of the origin, the records can still be compared.
+    /// Forgets the origin's copy, which no longer exists, and adds a finding about the check that must be
+    /// skipped. If the origin was counted, only the examination of its files is skipped (`NotSurveyed`).
+    /// Otherwise the records cannot be compared either (`NotCompared`).
     pub(crate) fn forget_origin_copy(&mut self) -> Result<(), WrongState> {
         let attempts = self.attempts_mut()?;
         let (copy, _) = attempts
@@ -349,8 +368,9 @@ impl Records {
         Ok(())
     }
 
-    /// Records that `binary` has run, and what it is known to lack. It may have started without a
-    /// decision, and its files must not become an origin.
+    /// Records that `binary` has run without passing `verify`, and the records that it is known to lack.
+    /// The restart becomes `Started` even if the binary ran without a decision, so that the next attempt
+    /// does not take these unverified files as its origin.
     pub fn record_unverified(
         &mut self,
         binary: Digest,
@@ -369,7 +389,8 @@ impl Records {
         Ok(now_ms.abs_diff(*since.get_or_insert(now_ms)))
     }
 
-    /// Ends the restart, with `binary` as the verified one. Returns the findings to report.
+    /// Ends the restart, and records `binary` as verified. Returns the findings to report, including
+    /// earlier losses that may not have reached the ledger.
     pub(crate) fn end_restart(&mut self, binary: Digest) -> Vec<Finding> {
         let mut findings = self.unreported.clone();
         if let Some(ended) = self.restart.take() {
@@ -378,16 +399,18 @@ impl Records {
             findings.extend_from_slice(&ended.attempts().findings);
             findings.extend(ended.has_unsaved_exit().then_some(Finding::UnsavedExit));
         }
-        // End the watch on the previous process, so that its planned stop is not taken for a crash.
-        // If it has recorded a real crash, it stays, because that crash still needs its comparison.
+        // End the crash watch of the previous process, so that its planned stop is not taken for a crash.
+        // Keep a watch that has recorded a real crash, because the data must still be checked for that
+        // crash.
         self.crash_watch.take_if(|it| !it.has_crashed());
+        // What trials have shown about the previous change of binary no longer applies.
         (self.writer, self.readable, self.file_history.cleared) = (Some(binary), None, None);
         findings
     }
 
-    /// Like `end_restart`, after a comparison in which `binary` held `reading`. `findings` must
-    /// include any lost secrets, because this clears them from the carry. All losses stay in
-    /// `unreported` until the host's ledger has them.
+    /// Like `end_restart`, after `verify` has compared the counts. `reading` is the count under `binary`.
+    /// `findings` must include any lost secrets, because this clears those losses from `carry`, the
+    /// record of the secrets' export. All losses stay in `unreported` until the host's ledger has them.
     pub(crate) fn end_compared(
         &mut self,
         binary: Digest,
@@ -409,8 +432,8 @@ impl Records {
         self.restart = None;
     }
 
-    /// Forgets the restart and the verified data, for the restore of a database backup. A
-    /// comparison with the replaced data would report false losses.
+    /// Forgets the restart and the verified data, before the database restores a backup that it has made
+    /// itself. A comparison with the replaced data would report false losses.
     pub(crate) fn forget_data(&mut self) {
         (self.restart, self.writer, self.last_reading) = (None, None, None);
         self.crash_watch = None;

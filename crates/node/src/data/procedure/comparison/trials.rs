@@ -1,12 +1,15 @@
-//! Runs the trials that the comparison after a restart needs. A *trial* starts a binary on a scratch copy of
-//! some files, and returns its `Reading`: the record counts of each *model* (kind of data).
+//! Runs the trials that a `Check` needs when it compares the database's record counts from before and
+//! after a restart. A *trial* starts a binary on a scratch copy of some files, and returns its `Reading`:
+//! the record counts of each *model* (kind of data).
 //!
 //! A trial serves one of two purposes here:
 //!
 //! - It replaces a count that could not be taken from the running database (`read`, `read_origin`).
-//! - As a *control*, it shows whether a rollback would recover records that seem lost (`add_controls`).
+//! - A *control* trial shows whether a rollback would recover records that are missing (`add_controls`).
+//!   If it would not, for example because they have expired, there is no reason to fail the node.
 //!
 //! The *origin* is the state before the restart: the last verified binary, and the copy of its files.
+//! `self.binary` is the binary that runs now.
 
 use std::collections::BTreeSet;
 
@@ -22,8 +25,9 @@ use crate::data::procedure::questions::run_trial;
 use crate::data::records::Restart;
 
 impl<H: DataHost> Check<'_, H> {
-    /// Runs a trial that may excuse a loss. The outcome is empty if this host cannot run it. Fails if the
-    /// trial was interrupted, for example by an I/O error, because that must not blame the release.
+    /// Runs a control trial. The outcome is empty if this host cannot run it. If the trial was
+    /// interrupted, for example by an I/O error, this fails instead, so that a fault of the host does not
+    /// fail the release.
     pub(crate) async fn control_trial(&mut self, trial: &Trial) -> Result<TrialOutcome, DataError> {
         match run_trial(self.host, self.restart.task(), trial).await {
             Err(why @ DataError::Failed { .. }) => Err(why),
@@ -31,8 +35,12 @@ impl<H: DataHost> Check<'_, H> {
         }
     }
 
-    /// Sets `Expected::control` to what a rollback would recover, for each part in which `verdict` has found
-    /// a loss. The trial runs after the `actual` count, so that expiry cannot make it read more.
+    /// Sets `Expected::control` to the counts that a rollback would recover, wherever `verdict` has found
+    /// a loss. Each part of `expected` holds the counts that some models should have. Its `source` is the
+    /// copy that a rollback would restore, and the binary that would read it.
+    ///
+    /// `actual` is the count of the running database. The trials run after that count, so a record that
+    /// had expired by then is missing from the trials too.
     pub(super) async fn add_controls(
         &mut self,
         actual: &Reading,
@@ -40,7 +48,7 @@ impl<H: DataHost> Check<'_, H> {
         verdict: &Verdict,
     ) -> Result<(), DataError> {
         let restart = self.restart;
-        // No copy holds the models in memory, so no trial could recover them.
+        // Models that exist only in memory are in no copy, so no trial could recover them.
         let shrunk = &shrunk_models(verdict) - &self.host.layout().in_memory;
         let is_same_binary_without_copy = self.binary == restart.origin().binary
             && !restart.has_saved()
@@ -53,21 +61,24 @@ impl<H: DataHost> Check<'_, H> {
                 let trial = Trial::new(&Files::Copy(copy), &[reader]);
                 let may_be_harmless = |loss| is_explained(loss, &part.reading, &part.reading);
                 let outcome = match self.control_trial(&trial).await {
-                    // Expiry or a client may explain every missing record. An interrupted trial must not
-                    // turn that into a loss that blames the release, so the check is repeated.
+                    // The trial was interrupted, and expiry or a client's deletion may explain every
+                    // missing record. Without a control they would count as lost, so return the error,
+                    // which makes the host repeat the check.
                     Err(why) if verdict.missing.iter().all(may_be_harmless) => return Err(why),
                     outcome => outcome.unwrap_or_default(),
                 };
                 let recovered = outcome.reading().ok();
                 part.control = recovered.map(|it| it.only(|model| shrunk.contains(model)));
-                // A plain restart or a rollback has no other binary to return to. Without a `source`, expiry
-                // does not fail it, even on a host that cannot run the trial.
+                // After a restart of the same binary or a rollback, there is no other binary to return
+                // to. Clear `source`, because records that may have expired do not fail a part without
+                // one. They are then tolerated even on a host that cannot run the trial.
                 if reader == self.binary || restart.is_rollback(self.binary) {
                     part.source = None;
                 }
             } else if is_same_binary_without_copy {
-                // Nothing can recover more than the node holds now, so `actual` is its own control. A model
-                // with a damaged file is left out and still fails the node: clients would overwrite that file.
+                // With the same binary and no copy, a rollback could recover nothing, so `actual` serves
+                // as the control. A model with a damaged file gets no control, so that it still fails the
+                // node. Clients would otherwise return and overwrite that file.
                 let damaged = models_of(&part.reading.damaged_by(actual));
                 part.control = Some(actual.only(|it| shrunk.contains(it) && !damaged.contains(it)));
             }
@@ -75,15 +86,18 @@ impl<H: DataHost> Check<'_, H> {
         Ok(())
     }
 
-    /// Counts the origin's copy, for an origin that could not be counted while it ran. The origin's binary
-    /// may no longer start, so the binary that runs now is the second choice as the reader.
+    /// Counts the origin's copy in a trial, because the origin could not be counted while it ran. It
+    /// tries the origin's binary first and, if that does not start, the binary that runs now. Returns the
+    /// reading and the period in which clients were shut out (`fence`) when the copy was made, or `None`
+    /// if there is no copy or neither binary yields a reading.
     pub(super) async fn read_origin(&mut self) -> Result<Option<Counted>, DataError> {
         let origin = self.restart.origin();
         let Some((copy, fence)) = origin.copy.clone() else {
             return Ok(None);
         };
-        // If only the login prevented the count, the origin's binary is known to start. The new binary
-        // must not stand in for it then, because it would only confirm its own losses.
+        // If only a refused login prevented the count, the origin's binary is known to start. The new
+        // binary must not stand in for it then: records that the new binary cannot read would be missing
+        // from both counts, and their loss would go unnoticed.
         let needs_origin_binary = origin.refused_login
             && origin.binary != self.binary
             && !self.restart.policy_for(self.binary).skip_rehearsal;
@@ -131,7 +145,8 @@ impl<H: DataHost> Check<'_, H> {
         };
         let is_host_too_small = match why {
             DataError::NoMemory { .. } => true,
-            // An update that can be rolled back has checked that there is room for another copy.
+            // An update that can be rolled back has already checked that there is room for another copy,
+            // so a lack of space does not show that its host is too small.
             DataError::NoRoom { .. } => !restart.can_roll_back(running),
             _ => false,
         };
