@@ -1,9 +1,10 @@
 //! Decides whether a database starts with an operator's edited settings or with the previous ones.
 //!
 //! An *edit* is a change to the database's arguments or environment that a plan applies with its restart.
-//! If that restart fails, the rollback should undo the edit too. That is safe only if no client has
-//! written with the new settings, which an unbroken `Fence` proves: a period in which the host shut all
-//! clients out.
+//! If that restart fails, the rollback should undo the edit too. That is safe only if no client has written
+//! with the new settings. A `Fence` identifies a period in which the host shuts all clients out. If the
+//! fence at the rollback is still the one under which the edit was applied, it is *unbroken*, and no client
+//! has written.
 //!
 //! ```text
 //! Staged -> Applied -> Kept          clients have had access
@@ -22,12 +23,14 @@ use crate::host_machine::Work;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum EditPhase {
-    /// The database has its previous settings. Ends with the plan's restart.
+    /// The edit is not applied, so the database has its previous settings. The plan's restart ends this
+    /// phase.
     Staged,
-    /// The edit was applied under this fence, if the host has one. Ends when the database serves or is
-    /// rolled back.
+    /// The edit was applied under this fence, or `None` if clients were not shut out. This phase ends when
+    /// the database serves clients or is rolled back.
     Applied { fence: Option<Fence> },
-    /// A rollback is restoring the previous settings. Ends when the database serves.
+    /// A rollback is restoring the previous settings. The phase returns to `Staged` once the database
+    /// serves.
     Restoring,
     /// Clients may have written with the new settings. Reverting a passphrase or a data directory
     /// would hide those writes, so a rollback keeps the edit.
@@ -40,7 +43,7 @@ pub enum EditPhase {
 pub enum Direction {
     /// The plan that staged the edit starts the binary that it installs.
     Forward,
-    /// A rollback, or a recovery to another binary.
+    /// Any other start, such as a rollback or the host's own recovery to another binary.
     Back,
 }
 
@@ -57,9 +60,13 @@ pub enum Moment {
 impl Direction {
     /// Whether the settings of the next process must be chosen at this moment.
     ///
-    /// They are chosen as late as possible. An edit is applied at the stop only if the manager may then
-    /// restart the database automatically. It is undone only once no process runs, because a stop can
-    /// fail, and that process would take writes with the new settings if its fence lapsed.
+    /// The settings are chosen as late as possible:
+    ///
+    /// - An edit is applied just before the start. If the manager may restart the database automatically,
+    ///   the edit is applied before the stop as well, because the host does not control that start.
+    /// - An edit is undone only once no process runs. A stop can fail, and the old process would then keep
+    ///   running with the edited settings. If the fence ended, it would take writes that the undo would
+    ///   hide.
     pub const fn is_due(self, moment: Moment) -> bool {
         match (self, moment) {
             (Self::Forward, Moment::Stop { stays_down }) => !stays_down,
@@ -69,7 +76,9 @@ impl Direction {
         }
     }
 
-    /// Classifies a start of `binary` for the edit that `plan` staged.
+    /// Classifies a start of `binary` for the edit that `plan` staged. `work` is the host's progress on its
+    /// current intent. The start is `Forward` only if that work is the same plan's, is not a rollback, has
+    /// passed its commit point (the swap of the binary), and has `binary` as its target.
     pub fn of(work: Option<&Work>, plan: PlanId, binary: Digest) -> Self {
         let is_forward = work.is_some_and(|work| {
             let target = work.intent.goal.target_binary();
@@ -87,7 +96,7 @@ impl Direction {
 }
 
 impl EditPhase {
-    /// Returns the phase in which the database is restarted. `fence` is the current one. Calling this
+    /// Returns the next phase for a restart of the database. `fence` is the current fence. Calling this
     /// again for the same restart changes nothing.
     pub fn at_restart(&self, direction: Direction, fence: Option<Fence>) -> Self {
         match (self, direction) {
@@ -102,8 +111,8 @@ impl EditPhase {
         }
     }
 
-    /// Returns the phase once the restarted database was seen healthy. `fence` is the current one, and
-    /// `None` means that clients have access.
+    /// Returns the next phase once the restarted database is seen healthy. `fence` is the current fence,
+    /// and `None` means that clients have access.
     pub fn when_healthy(&self, fence: Option<&Fence>) -> Self {
         match self {
             Self::Applied { fence: then } if !is_unbroken(then.as_ref(), fence) => Self::Kept,

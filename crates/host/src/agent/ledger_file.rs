@@ -1,6 +1,8 @@
-//! Stores the ledger, the host's durable record of its progress in an update. It is a JSON file
-//! with a second copy (a mirror), so that it survives any crash. The host state machine defines its
-//! contents.
+//! Stores the ledger, the host's durable record of its progress in an update. The host state machine
+//! defines the ledger's contents.
+//!
+//! The ledger is a JSON file with a second copy (a mirror), so that one intact copy remains after any
+//! crash.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -13,14 +15,14 @@ use aegis_updates_node::host_machine::Ledger;
 
 use crate::supervisor;
 
-/// Reads and writes the ledger. Also keeps the allowlist, the binaries that the built-in process
-/// supervisor may start, in step with it.
+/// Reads and writes the ledger, and updates the *allowlist* from it. The allowlist is a separate file that
+/// names the binaries which the built-in supervisor may start.
 #[derive(Debug, Clone)]
 pub struct LedgerFile {
     file: Arc<Mutex<MirroredFile>>,
     supervisor_dir: PathBuf,
-    /// The allowlist as this daemon last wrote it, to avoid a sync at every step of an update. It
-    /// starts empty to force one write, because an earlier daemon's write may not have been synced.
+    /// The allowlist as this daemon last wrote it, so that an unchanged list is not written and synced
+    /// again. It starts empty to force one write, because an earlier daemon may not have synced the file.
     allowed: Arc<Mutex<Vec<Digest>>>,
 }
 
@@ -56,11 +58,11 @@ impl LedgerFile {
         file.path().with_file_name(name)
     }
 
-    /// Loads the ledger, or returns a new one if there is no file.
+    /// Loads the ledger of `node`, or returns a new one if there is no file. Fails if the stored ledger
+    /// belongs to another node.
     ///
-    /// It is an error if both copies are damaged. Starting over would forget the newest generation,
-    /// a counter that increases with each instruction from the leader. The host could then act on
-    /// an outdated instruction.
+    /// Also fails if both copies are damaged. A new ledger would forget the newest generation, the counter
+    /// that increases with each of the node's intents, so the host could act on an outdated intent.
     pub fn load(&self, node: &NodeName) -> Result<Ledger, Error> {
         let file = self.file.locked();
         let Some(ledger) = file.read::<Ledger>().map_err(Error::Io)? else {
@@ -78,13 +80,13 @@ impl LedgerFile {
 
     /// Saves the ledger durably.
     ///
-    /// The allowlist is written first, so that the supervisor can start the database by the time
-    /// the ledger records that it may have been stopped.
+    /// The allowlist is written first. Once the ledger is saved, the host may stop the database, and the
+    /// supervisor must then already be allowed to start the next binary.
     pub fn save(&self, ledger: &Ledger) -> Result<(), files::Error> {
         let startable = ledger.startable_binaries();
         let mut allowed = self.allowed.locked();
-        // Until some binary has run healthily, there is no allowlist and any installed binary may
-        // run.
+        // `startable` is empty until some binary has run healthily. No allowlist is written then, and
+        // without one the supervisor starts any installed binary.
         if !startable.is_empty() && *allowed != startable {
             fail_point("ledger.allowed.before");
             supervisor::write_allowlist(&self.supervisor_dir, &startable)?;

@@ -1,4 +1,10 @@
-//! The periodic tasks that run beside the driver's loop.
+//! The periodic tasks that run beside the *driver*, the loop that runs the host state machine.
+//!
+//! Most tasks use the *protector*, the component that checks the database's data across restarts. They end
+//! at once on a host that has none.
+//!
+//! The *listener* is a process that occupies the database's address during a plan's restart. It makes
+//! clients wait, and stores the writes that the database's peers replicate.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +21,13 @@ use super::driver::DriverEvent;
 use super::effects::HostEffects;
 use crate::protection::RunMonitor;
 
-/// How often to check that the process manager is running. Without it, the database would stay down
-/// after its next crash.
+/// How often to check that the process manager is running. A manager that has exited would not restart the
+/// database after a crash. The other tasks use this as their normal interval too.
 const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How often the write listener is checked during a plan.
+/// The shorter interval of the tasks that look after the listener during a plan.
 const LISTENER_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Starts the tasks. Dropping the result ends them.
+/// Starts the tasks. Dropping the returned set ends them.
 pub(super) fn spawn(
     effects: &Arc<dyn HostEffects>,
     events: &mpsc::UnboundedSender<DriverEvent>,
@@ -37,6 +43,8 @@ pub(super) fn spawn(
     tasks
 }
 
+/// Records the settings that PM2's ecosystem file declares, so that an operator's later edit of that file
+/// can be detected. Retries until the database and its process manager are running.
 async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector()
         && protector.settings.record_first_evaluation().await.is_none()
@@ -45,7 +53,11 @@ async fn record_first_evaluation(effects: Arc<dyn HostEffects>) {
     }
 }
 
-/// Keeps the process manager's commands from waiting for the listener.
+/// Breaks a deadlock between the listener and a command that the process manager runs, such as a systemd
+/// `ExecStartPre=`.
+///
+/// If that command connects to the database, the listener makes it wait for the database, whose start waits
+/// for the command. `unblock_commands` resets such connections.
 async fn monitor_commands(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
         let is_urgent = match protector.fence.unblock_commands().await {
@@ -64,7 +76,11 @@ async fn monitor_commands(effects: Arc<dyn HostEffects>) {
     }
 }
 
-/// Notices that the host did not run. It waits for nothing else, so a slow step is no pause.
+/// Detects that the host was paused, as in a suspended virtual machine, and records that it may have missed
+/// replicated writes. A peer waits only `PAUSE_MAX_MS` for the response to a write.
+///
+/// A pause shows as a sleep that ends late. This has its own task, so that slow work in another task is not
+/// mistaken for a pause.
 async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
     while let Some(protector) = effects.protector() {
         let due_ms = since_boot_ms() + MANAGER_CHECK_INTERVAL.as_millis() as u64;
@@ -77,6 +93,8 @@ async fn monitor_pauses(effects: Arc<dyn HostEffects>) {
     }
 }
 
+/// Keeps a binary that several nodes share up to date, and removes what an ended plan has added to the
+/// process manager's configuration. Runs less often after an error.
 async fn monitor_service(effects: Arc<dyn HostEffects>) {
     // The last error, so that a repeated one is logged only once.
     let mut last_error = None;
@@ -117,7 +135,8 @@ async fn monitor_process_manager(
     }
 }
 
-/// Follows the database's runs between planned restarts, and reports what their checks find.
+/// Watches the database's processes between planned restarts, and reports what the data checks find, such
+/// as records that a crash has lost.
 async fn monitor_runs(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSender<DriverEvent>) {
     let Some(protector) = effects.protector() else {
         return;
@@ -126,7 +145,8 @@ async fn monitor_runs(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSend
     Box::pin(monitor.run(|delivery| report(&events, delivery))).await;
 }
 
-/// Keeps the write listener running during a plan, and reports the writes that may have been missed.
+/// Keeps the listener running during a plan, and reports the replicated writes that the node may have
+/// missed. Each loss is reported again until it has been stored in the ledger.
 async fn monitor_replication(
     effects: Arc<dyn HostEffects>,
     events: mpsc::UnboundedSender<DriverEvent>,
@@ -155,7 +175,9 @@ async fn monitor_replication(
         }
         last_error = error;
         if is_plan_active {
-            // A script may cut the power as soon as its plan has ended, so the last sample must not wait.
+            // Run the next pass as soon as the plan ends, because a script may power the host off right
+            // away. Until a pass has recorded the plan's end, that reboot would count as one during the
+            // plan.
             let _ = timeout(LISTENER_CHECK_INTERVAL, protector.standby.plan_end()).await;
         } else {
             sleep(MANAGER_CHECK_INTERVAL).await;
@@ -163,7 +185,8 @@ async fn monitor_replication(
     }
 }
 
-/// Passes a delivery to the state machine. Returns true if it is not empty, and has reached the ledger.
+/// Logs a `Delivery`, a batch of findings and losses from the data checks, and passes it to the state
+/// machine. Returns true once the ledger has stored it, and false if it is empty or the driver has stopped.
 async fn report(events: &mpsc::UnboundedSender<DriverEvent>, delivery: Delivery) -> bool {
     if delivery.is_empty() {
         return false;

@@ -1,10 +1,9 @@
-//! The executor's copy of the newest ledger and health probe, and what they say about the
-//! database's binary. The work that runs between actions, such as updating a shared binary, reads
-//! it.
+//! The executor's copy of the newest ledger and health probe, and what they show about the database's
+//! binary. Background tasks read it, such as the one that updates a binary which several nodes share.
 //!
-//! The *ledger* is the host's durable record of its progress, and `Work` is the part for the
-//! leader's current request. The *installed* binary is the file at the install path, which can
-//! differ from the *running* one.
+//! The *ledger* is the host's durable record of its progress. Its `Work` tracks the node's current intent,
+//! and is *answered* once the host has a final result for the leader. The *installed* binary is the file at
+//! the install path, which can differ from the *running* one.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::Goal;
@@ -28,7 +27,7 @@ impl Latest {
         self.ledger.as_ref()?.work.as_ref()
     }
 
-    /// Returns the digest of `target`.
+    /// Returns the digest of the binary that `Self::target` returns.
     pub(crate) fn updating_to(&self) -> Option<Digest> {
         self.target().map(|it| it.digest)
     }
@@ -42,13 +41,14 @@ impl Latest {
         }
     }
 
-    /// Whether the installed binary is known to be at rest: no update, rollback or action is in
-    /// progress, and no swapped binary awaits its first start.
+    /// Whether no update, rollback or action is in progress, and the host has started every binary that it
+    /// has installed. False until the ledger is known.
     pub(crate) fn is_idle(&self) -> bool {
         self.is_between_actions() && self.ledger.as_ref().is_some_and(|it| !it.binaries.swapped)
     }
 
-    /// Like `is_idle`, but also true if a failed plan has installed a binary that it never started.
+    /// Whether no update, rollback or action is in progress. Unlike `is_idle`, this is also true if a
+    /// failed plan has installed a binary and never started it.
     pub(crate) fn is_between_actions(&self) -> bool {
         self.updating_to().is_none()
             && self
@@ -61,8 +61,8 @@ impl Latest {
     /// binary is running, and no update or rollback is in progress or expected.
     pub(crate) fn settled(&self, now_ms: u64) -> Option<Digest> {
         let (ledger, database) = (self.ledger.as_ref()?, &self.probe.as_ref()?.database);
-        // The leader learns of a failure, and quarantines the release, only once the report has
-        // left the ledger's outbox for the Raft log. It then needs a moment to order the rollback.
+        // After a failure, a rollback is expected while the report still waits in the ledger's outbox,
+        // because the leader has not seen it. It is also expected for `ROLLBACK_WAIT_MS` after the failure.
         let has_just_failed = ledger.work.as_ref().is_some_and(|work| {
             matches!(
                 work.phase,
@@ -72,10 +72,12 @@ impl Latest {
                 }
             ) && (!ledger.outbox.is_empty() || now_ms < work.since_ms + ROLLBACK_WAIT_MS)
         });
-        // Under the start lock, the data may still be that of the previous binary.
+        // The start lock (a removed execute permission) keeps the installed binary from starting until its
+        // data is ready. Until then, the files may still be those of the previous binary.
         let is_unstarted = ledger.binaries.swapped || self.probe.as_ref()?.manager.is_start_locked;
+        // The host is leaving the installed binary in place.
         let is_left = self.updating_to().is_none() && !is_unstarted && !has_just_failed;
-        // A database that is down runs no other binary.
+        // `database.digest` is the running binary, and is `None` while the database is down.
         let runs_no_other = database.digest.is_none() || database.digest == database.installed;
         database.installed.filter(|_| is_left && runs_no_other)
     }

@@ -4,14 +4,15 @@
 //!
 //! - A *move* (relocation) makes the service start the node's private copy of a binary that several
 //!   nodes share, so that replacing it affects no other node.
-//! - A *stop guard* lets systemd stop the database safely and keep it down.
+//! - A *stop guard* is an addition to a systemd unit. It gives the database time to save its data as it
+//!   stops, or makes systemd skip a start while the host keeps the database down.
 //!
-//! Staging only checks these changes, so that a preview or a refused plan leaves the service alone.
-//! They are made before the drain, while the node still serves. The later actions repeat what is
-//! missing, because a `pm2 save` or a reboot in between can undo them.
+//! Staging only checks that these changes are possible, so that a preview or a refused plan leaves the
+//! service alone. The host makes them before the drain, while the node still serves. Later steps of the
+//! restart make them again if necessary, because a `pm2 save` or a reboot in between can undo them.
 //!
-//! PM2 has two configurations: the running one, and the *saved list* from which it starts after a
-//! reboot.
+//! PM2 has two configurations: the running one, and the *saved list* from which it starts after a reboot. A
+//! move can be in one and not yet in the other.
 
 use std::sync::atomic::Ordering;
 
@@ -45,8 +46,11 @@ impl Executor {
         Ok(())
     }
 
-    /// Moves the service and adds the stop guard, as far as they are needed. `stays_down` is set if
-    /// the plan needs the manager to keep the database stopped.
+    /// Moves the service and adds the stop guard, if they are needed. `stays_down` is set if the plan needs
+    /// the manager to keep the database stopped.
+    ///
+    /// A failure to add the guard is only logged. The *start lock*, which removes the binary's execute
+    /// permission, still keeps the database down.
     pub(super) async fn prepare_service(&self, stays_down: bool) -> Result<(), Failure> {
         self.relocate().await?;
         let _lock = self.service_lock.lock().await;
@@ -59,12 +63,15 @@ impl Executor {
         Ok(())
     }
 
-    /// Returns the stop guard if this restart needs it: if the database may have to stay down, or
-    /// if the manager itself stops it.
+    /// Returns the stop guard if the service lacks one and this restart needs it. It is needed in three
+    /// cases:
     ///
-    /// The data checks may keep down any database whose records they can count, by making its
-    /// binary non-executable (the start lock). Without them, a signal and an automatic restart
-    /// suffice.
+    /// - The plan keeps the database down (`stays_down`).
+    /// - The process manager, and not a signal from the daemon, stops the database.
+    /// - The data checks may keep the database down to copy or restore its files. That applies to Aegis,
+    ///   and to any database that may be able to count its records.
+    ///
+    /// A host without data checks (`protector`) has no root helper, so it cannot add a guard.
     async fn needed_guard(&self, needs: &ServiceNeeds, stays_down: bool) -> Option<ServiceChange> {
         let guard = needs
             .stop_guard
@@ -77,7 +84,8 @@ impl Executor {
         is_needed.then_some(guard)
     }
 
-    /// Moves the service to the private copy, unless its saved configuration names that already.
+    /// Moves the service to the private copy. Does nothing if the binary is not shared, or if the manager's
+    /// saved configuration already names the copy.
     pub(super) async fn relocate(&self) -> Result<(), Failure> {
         if self.paths.install.shared().is_none() {
             return Ok(());
@@ -88,8 +96,8 @@ impl Executor {
             return Ok(());
         };
         match self.change_service(change).await {
-            // The running manager has moved already, and only its saved configuration is behind.
-            // That must not block a rollback.
+            // The running manager already starts the private copy, and only its saved configuration lacks
+            // the move. This restart will start the right binary, so do not fail it: it may be a rollback.
             Err(why) if !needs.starts_shared => tracing::warn!(%why, "failed to save the move"),
             moved => moved.map_err(refusal)?,
         }
@@ -105,8 +113,8 @@ impl Executor {
         .await
     }
 
-    /// Marks the database as running in PM2's saved list. Otherwise, a `pm2 save` while the plan
-    /// kept it stopped would keep it down after every reboot.
+    /// Marks the database as running in PM2's saved list. If an operator ran `pm2 save` while the plan kept
+    /// the database stopped, PM2 would otherwise leave it down after every reboot.
     pub(super) async fn save_start(&self) {
         if let Some(change) = self.process.unsaved_start().await
             && let Err(why) = self.run_job::<()>(Job::ChangeService(change)).await
@@ -115,8 +123,10 @@ impl Executor {
         }
     }
 
-    /// Removes what a plan has added to the service, once the plan has ended. Until then, it notes for
-    /// the node's status whether only PM2's saved list has moved. Called every second.
+    /// Removes what a plan has added to the service, once the plan has ended. Called every second.
+    ///
+    /// Also updates `has_saved_list_edit` for the node's status. That flag means that PM2's saved list
+    /// names the private copy, while the running PM2 still starts the shared binary.
     pub(super) async fn clean_up_service(&self) -> Result<(), DataError> {
         let is_clean = self.undo_plan_changes().await;
         if is_clean == Ok(true) {
@@ -130,7 +140,8 @@ impl Executor {
         is_clean.map(drop)
     }
 
-    /// Undoes the changes that no plan needs any more, and returns whether that was all of them.
+    /// Undoes a plan's changes to the service. Returns false if some must stay for now, because a plan or
+    /// an action is still in progress.
     async fn undo_plan_changes(&self) -> Result<bool, DataError> {
         let _lock = self.service_lock.lock().await;
         let is_idle = self.latest.borrow().is_idle() && self.link.active_plan().is_none();
@@ -140,7 +151,8 @@ impl Executor {
         if let Some(change) = self.process.pending_cleanup() {
             self.change_service(change).await?;
         }
-        // The saved list keeps its move while any node of the shared binary is in a plan.
+        // `follower` tracks the nodes that share this node's binary. While any of them is in a plan, the
+        // shared binary may be replaced, so PM2's saved list must keep naming the private copy.
         let follower = self.follower.as_ref();
         let is_between_plans = follower.is_none_or(Follower::is_between_plans);
         if is_between_plans && let Some(change) = self.process.outdated_saved_entry().await {
@@ -149,6 +161,7 @@ impl Executor {
         Ok(is_between_plans)
     }
 
+    /// Has the root helper make the change, and drops the manager's cached status if the change affects it.
     pub(super) async fn change_service(&self, change: ServiceChange) -> Result<(), DataError> {
         let changes_status = change.changes_status();
         let result = self.run_job(Job::ChangeService(change)).await;

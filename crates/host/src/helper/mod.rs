@@ -3,8 +3,11 @@
 //! files. A `Job` is its only input, and it imports nothing from the daemon's side (`protection`,
 //! `executor`, `agent`).
 //!
-//! The daemon writes a job file, and the helper writes the result next to it. The helper never
-//! chooses a job itself.
+//! The daemon writes a job file, and the helper writes the result next to it. The helper never chooses a
+//! job itself.
+//!
+//! The *live* data is the database's own data directory, and the *copies* are saved states of that
+//! directory. A *trial* runs database binaries in a sandbox, on a scratch copy.
 //!
 //! | Job | Module | Effect on live data | Locks the copies |
 //! |---|---|---|---|
@@ -14,11 +17,11 @@
 //! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
 //! | All others | | None. They inspect the host, or change a service or a binary | No |
 //!
-//! Any job that opens the copies for changes may also finish an interrupted restore
-//! (`Location::store`).
+//! Any job that changes the copies first finishes a restore that was interrupted, if there is one
+//! (`Location::store`). It can therefore change live files too.
 //!
-//! A helper can outlive its daemon, and the next daemon may start the database. Two rules guard
-//! against such a leftover helper:
+//! A helper can outlive its daemon, and the next daemon may start the database. Two rules keep such a
+//! leftover helper from changing files that are in use again:
 //!
 //! - The jobs that lock the copies run one at a time (`lock_copies`).
 //! - A job is cancelled once its file is deleted or its daemon has exited (`is_wanted`). A file job
@@ -60,13 +63,13 @@ use crate::shared_binary::replace::{Part, Replacement};
 
 /// The work of one helper process.
 ///
-/// Between an installation and the daemon's restart, the helper is one release ahead of the daemon.
-/// A new field therefore needs a default until the next release.
+/// The helper runs from the installed aegis-updates binary. After an upgrade of that binary, an older
+/// daemon writes the job files until it restarts. A new field therefore needs a default for one release.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
     /// Checks that namespaces can be created.
     ProbeSandbox,
-    /// Checks that the nftables rule for `Listen` can be installed.
+    /// Checks that the nftables rules for `Listen` can be installed.
     ProbeListener,
     /// Runs binaries on a copy of the data, in a sandbox.
     Trial(Box<TrialJob>),
@@ -76,9 +79,11 @@ pub enum Job {
     Convert {
         location: Location,
         conversion: Conversion,
+        /// The export runs at a low CPU and I/O priority.
         is_background: bool,
     },
-    /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
+    /// Runs the listener, which shuts clients out during a restart, stores the writes that peers replicate
+    /// meanwhile, and replays them.
     Listen(listener::ListenerSettings),
     /// Resets the TCP connections whose sockets have these inodes.
     ResetSockets(Vec<u64>),
@@ -88,13 +93,14 @@ pub enum Job {
     ChangeService(ServiceChange),
     /// Replaces a binary that several nodes share.
     ReplaceShared(Replacement),
-    /// Writes or discards the file for `ReplaceShared`.
+    /// Writes the temporary file that `ReplaceShared` later renames into place, or discards that file.
     PrepareShared(Replacement),
-    /// Evaluates a PM2 ecosystem file for an app, both without and with these environment
-    /// variables.
+    /// Runs a PM2 ecosystem file, a script, to get the settings that it declares for an app. The script
+    /// runs twice: without and with these environment variables, which PM2 has stored for the app.
     EvaluateEcosystem(App, PathBuf, BTreeMap<String, String>),
-    /// Reads the arguments and environment of a systemd unit's next start, if the daemon's sandbox
-    /// hides its environment file. Holds the unit's name, and how the database was last started.
+    /// Reads the arguments and environment of a systemd unit's next start. The daemon needs this job if its
+    /// sandbox hides the unit's environment file. The fields are the unit's name, and the arguments and
+    /// environment with which the database was last started.
     ReadUnit(String, Box<Launch>),
     /// Checks that a new data directory is empty and writable.
     InspectNewDirectory(Location),
@@ -115,7 +121,8 @@ fn is_wanted(job_file: &Path) -> bool {
     job_file.exists() && owner_of(job_file).is_some_and(ProcessIdentity::is_running)
 }
 
-/// Returns the daemon that wrote a job file, whose name starts with `job-PID-START_TICKS-`.
+/// Returns the daemon that wrote a job file. The file's name starts with `job-PID-START_TICKS-`, where the
+/// process's start time tells it from a later process with the same PID.
 fn owner_of(job_file: &Path) -> Option<ProcessIdentity> {
     let name = job_file.file_name()?.to_string_lossy();
     let mut numbers = name.split('-').skip(1);
@@ -140,7 +147,7 @@ pub fn read(path: &Path) -> Result<Job> {
 /// Runs `job`, and writes its `Result<_, DataError>` next to the job file at `path`. A job's failure is
 /// part of that result, so an error here means that there is no result.
 ///
-/// A trial runs this program a second time inside its namespaces, with `isolated` set.
+/// A trial runs this program a second time inside its new namespaces. `isolated` is set in that second run.
 pub async fn execute(
     job: Job,
     path: &Path,
@@ -151,7 +158,8 @@ pub async fn execute(
     let (directory, probe) = (files::parent(path), adapter.probe_arguments());
     let still_wanted = || is_wanted(path);
     let result = match job {
-        // These two write no result file. They report through stdout and `listener::Control`.
+        // The next two jobs write no result file. The inner run of a trial reports through stdout, and the
+        // listener through the files of `listener::Control`.
         Job::Trial(trial) if isolated => {
             return trial_steps::run_isolated(&trial, adapter, install).await;
         }
@@ -211,7 +219,8 @@ pub async fn execute(
     Ok(())
 }
 
-/// Encodes a job's result. If that fails it returns `null`, which is not a valid result.
+/// Encodes a job's result as JSON. If the encoding fails, returns `null`, which the daemon rejects as
+/// invalid.
 fn encode(result: Result<impl Serialize, DataError>) -> Value {
     serde_json::to_value(result).unwrap_or_default()
 }
@@ -221,8 +230,8 @@ fn encode_as_failed(result: Result<impl Serialize, impl std::fmt::Display>) -> V
     encode(result.map_err(|error| DataError::failed(format!("{error:#}"))))
 }
 
-/// Takes the lock on the data copies. A helper can outlive its daemon, so a later helper must wait
-/// for it.
+/// Takes the lock on the data copies, and waits if another helper holds it, such as one of an earlier
+/// daemon. Dropping the returned file releases the lock.
 fn lock_copies(directory: &Path) -> Result<File> {
     let path = directory.join("copies.lock");
     let file = File::create(&path).map_err(io_context("create", &path))?;

@@ -1,6 +1,8 @@
-//! Checks a new data directory before a restart applies it. That happens when an operator edits the
-//! settings of a database that ran only in memory, to give it a directory. The check runs in the
-//! root helper, because the daemon's sandbox may hide the path.
+//! Checks that a database can safely start with a new data directory.
+//!
+//! An operator can give a directory to a database that has run only in memory, by editing its settings.
+//! This check runs before the restart that applies the edit. It runs in the root helper, because the
+//! daemon's sandbox may hide the path.
 
 use std::fs;
 
@@ -34,6 +36,7 @@ pub(super) fn inspect(Location { path, owner, .. }: &Location) -> NewDirectory {
     }
     // The database creates a missing directory, so the nearest existing ancestor must be writable.
     let nearest = path.ancestors().find(|it| it.exists()).unwrap_or(path);
+    // Test the access as the database's user. No switch is needed if the helper already runs as that user.
     let other_user = owner
         .as_ref()
         .filter(|it| it.user != rustix::process::geteuid().as_raw());

@@ -28,23 +28,24 @@ use tokio::process::Command;
 use crate::helper::file_jobs::{FileJob, Location};
 use crate::helper::{Job, owner_prefix, read};
 
-/// How many times a job on the data files is run if the helper dies without a result. Only these
-/// jobs are retried, and each is safe to repeat.
+/// How many times a `Job::Files` is run if the helper dies without a result. Those jobs are safe to repeat.
+/// No other job is retried.
 const FILE_JOB_ATTEMPTS: usize = 3;
 
 /// Starts helper processes.
 #[derive(Debug, Clone)]
 pub struct Helper {
-    /// Holds the job files, the stored writes and the state of the data checks.
+    /// Holds the job files, the replicated writes that await their replay, and the state of the data
+    /// checks.
     pub directory: PathBuf,
-    /// The helper's command line, up to the job file.
+    /// The helper's command line without its last argument, the path of the job file.
     pub command: Vec<OsString>,
     /// The `systemd-run` command line, if the daemon is a systemd service.
     pub transient_unit: Option<Vec<OsString>>,
 }
 
-/// The path of a job file. Dropping it deletes the job and its result, even if the caller is
-/// cancelled.
+/// The path of a job file. Dropping it deletes the job file and the result file, so they are also removed
+/// if the future that awaits the job is cancelled.
 struct JobFile(PathBuf);
 
 impl JobFile {
@@ -97,9 +98,9 @@ impl Helper {
 
     /// Lists the copies of the data directory, without starting a helper if possible.
     ///
-    /// The helper is needed if the daemon cannot read the store, or if an interrupted restore must
-    /// be finished first. It also confirms an empty list, because the daemon's sandbox may hide the
-    /// copies. A caller that has had this confirmed passes `is_known_empty`.
+    /// The helper is needed if the daemon cannot read the store, or if an interrupted restore must be
+    /// finished first. It is also needed if the store looks empty, because the daemon's sandbox may hide
+    /// the copies. The caller sets `is_known_empty` if a helper has already confirmed that there are none.
     pub(super) async fn list_copies(
         &self,
         location: Location,
@@ -151,8 +152,9 @@ impl Helper {
         Ok(())
     }
 
-    /// Has a helper remove leftover scratch copies, and move the store out of the data directory if
-    /// it is there. The helper waits for any running trial to end, so this runs in the background.
+    /// Starts a job that removes leftover scratch copies. The job also moves the store out of the data
+    /// directory, if the store is inside it. The job must wait for any running trial, so this function does
+    /// not await it.
     pub(super) fn tidy_store(&self, mut location: Location) {
         // `location` may come from an old job file, whose `helper_dir` is missing or has since moved.
         location.helper_dir.clone_from(&self.directory);

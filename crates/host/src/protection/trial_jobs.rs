@@ -1,9 +1,11 @@
 //! Runs a trial, by turning it into a job for the root helper.
 //!
-//! A *trial* starts database binaries one after the other on a scratch copy of the data, and counts
-//! what each reads. Each binary is one *step*. The task's *target* is the binary that the plan will
-//! start. Only the root helper, a privileged child process, can set up the sandbox in which they
-//! run.
+//! A *trial* starts database binaries one after the other on a scratch copy of the data, and counts the
+//! records that each reads. The run of one binary is a *step*. Only the root helper, a privileged process,
+//! can set up the sandbox in which the binaries run.
+//!
+//! A `DataTask` describes the restart that the trial is for, and its *target* is the binary that the
+//! restart will start. A `Session` is one run of the data checks on this host.
 
 use std::path::PathBuf;
 
@@ -19,8 +21,8 @@ use crate::helper::file_jobs::Location;
 use crate::helper::trial::{Step, TrialJob};
 
 impl Session<'_> {
-    /// Runs the trial's binaries in order. With `conversion`, the trial also exports one model in a
-    /// form that an older binary reads.
+    /// Runs the trial's binaries in order. With `conversion`, the trial also exports one kind of data, such
+    /// as `sql`, in a form that an older binary reads.
     ///
     /// If a binary is no longer on this host, the trial ends there with a failed step. A missing
     /// target is an error instead, because a trial without it shows nothing.
@@ -55,7 +57,7 @@ impl Session<'_> {
             };
             outcome = self.run_job(job, trial).await?;
         }
-        // An outcome ends with its first failed step.
+        // An outcome ends with its first failed step, so add the missing binary only if no step has failed.
         if let Some(why) = missing_binary
             && outcome.steps.iter().all(Result::is_ok)
         {
@@ -66,9 +68,9 @@ impl Session<'_> {
 
     /// Has the helper run the job, and returns the outcome without the binaries' output.
     ///
-    /// The output of a failed binary may contain private data, and the step's error is reported to
-    /// the cluster. The output therefore stays on this host, in `excerpts`, and the error only says
-    /// where to find it.
+    /// The output of a failed binary may contain private data, and the step's error is reported to the
+    /// cluster. `excerpts::refer` therefore keeps the output on this host, and the error only names where
+    /// to find it.
     pub(super) async fn run_job(
         &self,
         job: TrialJob,
@@ -85,8 +87,9 @@ impl Session<'_> {
         Ok(outcome)
     }
 
-    /// Builds a job without a conversion or timing. Its binaries run at the live database's address
-    /// and under the same restrictions, inside the sandbox.
+    /// Builds the helper's job, without a conversion and without measuring how long a restart takes. Inside
+    /// the sandbox, the binaries get the live database's address and run under its restrictions
+    /// (`confinement`).
     pub(super) async fn trial_job(
         &self,
         task: &DataTask,
@@ -102,7 +105,11 @@ impl Session<'_> {
             stops_last: trial.stops_last,
             conversion: None,
             timing: None,
+            // Run at a low priority while the node serves, as it does during the rehearsal before its
+            // restart.
             is_background: self.is_rehearsal || self.is_background,
+            // Aegis's API does not list every table and metric, so the count asks for the known ones by
+            // name.
             known_items: self.known_items(),
             confinement: self.state.confinement.clone(),
             address: super::peers::resolve_one(&self.site.address).await?,
@@ -115,8 +122,8 @@ impl Session<'_> {
         })
     }
 
-    /// Returns the path of the binary with this digest. It prefers a stored binary, which is named
-    /// after its digest, to the installed one.
+    /// Returns the path of the binary with this digest. Looks first among the binaries that the host has
+    /// stored, which are named after their digests, and then at the installed binary.
     pub(super) async fn find_release(&self, binary: Digest) -> Result<PathBuf, DataError> {
         let install = self.site.install.clone();
         let digests = self.site.digests.clone();

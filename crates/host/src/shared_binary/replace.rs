@@ -2,12 +2,14 @@
 //! because the daemon's sandbox may not write there.
 //!
 //! The new binary is written to a temporary file beside the old one, verified, and renamed over it.
-//! An update does the slow writing while the node still serves (`Part::Prepare`), and only the
-//! rename just before the start (`Part::Commit`).
+//! An update splits this into two jobs. `Part::Prepare` does the slow writing while the node still serves,
+//! and `Part::Commit` renames the file just before the database starts.
 //!
-//! The file belongs to the operator. It is left alone if a package owns it, or if it has changed
-//! since the daemon decided to replace it. Its directory may belong to another user, so no symbolic
-//! link is followed, and the work is done with that user's rights.
+//! The file belongs to the operator, so it is left alone if a package owns it, or if it has changed since
+//! the daemon decided to replace it.
+//!
+//! The file's directory may belong to an unprivileged user, who must not be able to redirect root's writes.
+//! The helper therefore follows no symbolic link, and works with the rights of the directory's owner.
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -30,10 +32,10 @@ use serde::{Deserialize, Serialize};
 #[non_exhaustive]
 pub struct Replacement {
     pub path: PathBuf,
-    /// The file's content when the daemon decided to replace it.
+    /// The digest that the file had when the daemon decided to replace it.
     pub current: Digest,
-    /// The release in the daemon's own directory. It is never a node's installed binary, which the
-    /// database's user can change.
+    /// The new binary, in the daemon's own directory. It is never a node's installed binary, because the
+    /// database's user could change that one.
     pub source: PathBuf,
     /// The digest that the new file must have.
     pub target: Digest,
@@ -45,17 +47,18 @@ pub struct Replacement {
 pub(crate) enum Part {
     /// Writes the new file beside the old one.
     Prepare,
-    /// Renames the new file over the old one. It is written first, unless both files are still as
-    /// `Prepare` left them.
+    /// Renames the new file over the old one. Holds the result of an earlier `Prepare`, if there was one.
+    /// Without that result, or if either file has changed since, the job first writes the new file again.
     Commit(Option<Prepared>),
     /// Deletes a new file that is no longer needed.
     Discard,
 }
 
-/// The identities of the old file and of the new one, in that order, when their contents were
-/// verified.
+/// The identities (inode and change time) of the old file and of the new one, in that order, when their
+/// contents were verified. An unchanged identity shows that a file need not be hashed again.
 pub(crate) type Prepared = [FileIdentity; 2];
 
+/// Returns the path beside `path` at which the new file is written.
 pub(crate) fn temporary_path(path: &Path) -> PathBuf {
     files::sibling_path(path, ".", ".aegis-updates-part")
 }
@@ -82,6 +85,7 @@ impl Replacement {
     /// Runs this part of the replacement. `Prepare` returns the value for the later `Commit`.
     /// Blocking.
     pub(crate) fn apply(&self) -> Result<Option<Prepared>, Error> {
+        // Ask the package managers once per replacement: a `Commit` after a `Prepare` need not ask again.
         if matches!(self.part, Part::Prepare | Part::Commit(None)) {
             check_unpackaged(&self.path)?;
         }
@@ -93,7 +97,8 @@ impl Replacement {
         if handle.read_link()? != parent || self.path.is_symlink() {
             return Err(Error::Link);
         }
-        // The helper of an earlier daemon may still be writing.
+        // The helper of an earlier daemon may still be writing here, so only one helper may hold the
+        // directory.
         directory.try_lock().map_err(|_| Error::Busy)?;
         let path = handle.join(self.path.file_name().unwrap_or_default());
         let temporary = temporary_path(&path);
@@ -101,6 +106,7 @@ impl Replacement {
         let owner = Owner {
             user: metadata.uid(),
             group: metadata.gid(),
+            // Add the old file's group, so that the new file can be given that group too.
             groups: vec![fs::symlink_metadata(&path)?.gid()],
         };
         let must_switch_user = owner.user != 0 && rustix::process::geteuid().is_root();
@@ -115,6 +121,8 @@ impl Replacement {
         Ok(prepared)
     }
 
+    /// Does the file operations of `self.part`. Returns `Some` only for a `Prepare` that has written a
+    /// file.
     fn run_part(
         &self,
         source: &File,
@@ -137,8 +145,9 @@ impl Replacement {
         Ok(None)
     }
 
-    /// Copies `source` to `temporary`, and verifies both it and the file at `path`. Returns `None`
-    /// without writing if that file already holds the target.
+    /// Copies `source` to `temporary`. Fails unless the copy has the digest `target`, and the file at
+    /// `path` has kept the digest `current` throughout. Returns `None` without writing if that file already
+    /// holds `target`.
     fn write(
         &self,
         source: &File,
@@ -172,7 +181,8 @@ impl Replacement {
 fn copy_attributes(old: &File, new: &File, path: &Path) -> io::Result<()> {
     let (metadata, user) = (old.metadata()?, rustix::process::geteuid());
     let has = |name| rustix::fs::fgetxattr(old, name, &mut [0; 0][..]).is_ok();
-    // The next start may depend on these, so the replacement fails if it cannot keep them.
+    // The database may need the file's capabilities or ACL to start. If the file has either, it takes the
+    // strict path below, which fails the replacement if an attribute cannot be kept.
     let has_rights = has("security.capability") || has("system.posix_acl_access");
     if user.is_root() || user.as_raw() == metadata.uid() || has_rights {
         preserve_attributes(old, new, path).map_err(io::Error::other)?;
@@ -191,7 +201,8 @@ fn open(path: &Path) -> io::Result<File> {
 
 /// Fails if a system package owns the file, because its package manager must stay in charge of it.
 fn check_unpackaged(path: &Path) -> Result<(), Error> {
-    // A package can list `/bin/x` for a file in `/usr/bin`.
+    // If `/bin` is a link to `/usr/bin`, a package can list `/usr/bin/x` as `/bin/x`, so ask for both
+    // paths.
     let unmerged = path.strip_prefix("/usr").map(|it| Path::new("/").join(it));
     let queries = [("dpkg-query", "-S"), ("rpm", "-qf"), ("pacman", "-Qo")];
     for path in unmerged.as_deref().into_iter().chain([path]) {
@@ -206,9 +217,11 @@ fn check_unpackaged(path: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Runs a package manager's query. One that is not installed owns no file.
+/// Runs a package manager's query, and returns whether a package owns the file. Returns false if that
+/// package manager is not installed.
 fn finds_package(query: &mut Command) -> io::Result<bool> {
-    // With an inaccessible directory in `PATH`, a missing program would be a permission error.
+    // Use a fixed `PATH`. If the inherited one had an inaccessible directory, a missing package manager
+    // would yield a permission error instead of `NotFound`.
     query.env("PATH", "/usr/bin:/bin").env("LC_ALL", "C");
     let output = match query.output() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
@@ -218,7 +231,8 @@ fn finds_package(query: &mut Command) -> io::Result<bool> {
     let stderr = String::from_utf8_lossy(&output.stderr);
     match output.status.code() {
         Some(0) => Ok(true),
-        // rpm also exits with 1 if its database is unreadable.
+        // Status 1 means that no package owns the file, except that rpm also uses it if it cannot open its
+        // package database.
         Some(1) if !stderr.contains("error: cannot open") => Ok(false),
         _ => Err(io::Error::other(describe_failure(&program, &output))),
     }

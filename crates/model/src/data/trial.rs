@@ -28,22 +28,25 @@ pub enum Files {
 pub struct Trial {
     pub files: Files,
     pub binaries: Vec<Digest>,
-    /// The models whose records are also hashed, for the first two binaries, to compare their
-    /// values.
+    /// The models whose records the first two binaries must hash as well as count. The hashes reveal values
+    /// that differ between the two binaries although the counts are equal.
     pub digests: BTreeSet<String>,
-    /// The last binary is stopped cleanly like the others, so that the trial shows what it saves.
+    /// Whether the last binary is stopped cleanly, as the earlier ones always are. The trial then shows
+    /// what that binary saves as it exits.
     pub stops_last: bool,
 }
 
+/// The result of a trial. A `Reading` holds one binary's record counts, by model.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialOutcome {
     /// What each binary read, up to and including the first that failed. An error is a phrase that
     /// completes "the database …".
     pub steps: Vec<Result<Reading, String>>,
-    /// The models whose files changed during every attempt to copy them, so that their scratch copy
-    /// may be inconsistent.
+    /// The models whose files the live database changed during every attempt to copy them. Their scratch
+    /// copy may be inconsistent, so their counts prove nothing.
     pub torn: BTreeSet<String>,
-    /// For each clean stop, a listing of the files that belong to no model.
+    /// For each binary that was stopped cleanly, a listing of the files that it left which belong to no
+    /// model.
     #[serde(default)]
     pub stops: Vec<OtherFiles>,
     /// How long the parts of a restart took, if the trial was asked to time them.
@@ -66,11 +69,12 @@ pub struct Conversion {
 #[derive(Debug, Clone)]
 pub struct Converted {
     pub copy: CopyId,
-    /// The counts and fingerprints of what was exported.
+    /// The counts and hashes of the exported records.
     pub reading: Reading,
 }
 
 impl Trial {
+    /// Returns a trial that hashes no records, and does not stop its last binary cleanly.
     pub fn new(files: &Files, binaries: &[Digest]) -> Self {
         Self {
             files: files.clone(),
@@ -93,7 +97,8 @@ impl Trial {
 pub type Read<'a> = Result<&'a Reading, &'a str>;
 
 impl TrialOutcome {
-    /// Returns what each of the first `N` binaries read, in the order of `Trial::binaries`.
+    /// Returns what each of the first `N` binaries read, in the order of `Trial::binaries`. A binary that
+    /// did not run, because an earlier one failed, yields an error.
     pub fn readings<const N: usize>(&self) -> [Read<'_>; N] {
         std::array::from_fn(|index| match self.steps.get(index) {
             Some(step) => step.as_ref().map_err(String::as_str),

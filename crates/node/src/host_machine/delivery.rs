@@ -1,11 +1,17 @@
-//! Converts the outbox of the data checks into inputs of the state machine.
+//! Converts the results of the data checks into inputs of the host state machine, which reports them to the
+//! cluster.
+//!
+//! Between planned restarts, the data checks run outside the state machine. They hand over their results in
+//! a `Delivery`, which holds the findings from comparing the data after a crash, and any other losses of
+//! data.
 
 use super::data_checks::DataOutcome;
 use super::input::Input;
 use crate::data::records::Delivery;
 
 impl Input {
-    /// Returns the inputs that report a delivery to the cluster.
+    /// Returns one `CrashChecked` input for all the delivery's findings, if it has any, and one `DataLost`
+    /// input for each loss.
     pub fn of_delivery(delivery: Delivery) -> Vec<Self> {
         let mut inputs = Vec::new();
         if !delivery.findings.is_empty() {

@@ -4,10 +4,13 @@
 //! only in memory. The host never stops such a process. But once it has exited, that data is gone
 //! anyway, and the rollback can proceed.
 //!
-//! A process manager restarts a database faster than a probe notices the exit, and clients would fill
-//! the new process's memory again. The host therefore takes the *start lock* while the process still
-//! runs: it removes the installed binary's execute permission. A daemon that exits releases the lock,
-//! and the next one takes it again.
+//! The *failed release* is the binary that runs, and the *target* is the binary to roll back to.
+//!
+//! A process manager restarts a database faster than a probe notices the exit. Clients would then fill the
+//! new process's memory, and the rollback would be refused again. The host therefore takes the *start lock*
+//! while the process still runs: it removes the installed binary's execute permission. A daemon that exits
+//! releases the lock, so that the database cannot stay down unattended. The next daemon takes the lock
+//! again.
 //!
 //! ```text
 //! Locking -> Locked -- exit, restore the target --> Verifying -- it responds --> done
@@ -16,7 +19,9 @@
 //!              +-- refused or superseded --> Resuming (the failed release) -> Unlocking --> done
 //! ```
 //!
-//! The leader takes no part in this. `restore` replaces the binary and starts the database.
+//! The rollback is *superseded* if an operator gives the node other work first. The leader takes no part in
+//! any of this. A *restore*, which the module `restore` performs, installs a binary and starts the
+//! database.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
@@ -44,17 +49,20 @@ pub struct RollbackAtExit {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 enum Stage {
-    /// Ends when the start lock is taken.
+    /// The host is taking the start lock.
     Locking,
+    /// The host waits for the exit, and then restores the target. `attempts` counts the restores begun.
     /// Ends when the target is started, the attempts have failed, or another plan takes over.
     Locked { attempts: u32 },
-    /// Ends when the target responds, the verify timeout has passed, or another plan takes over.
+    /// The target was started at `since_ms`. Ends when it responds, the verify timeout has passed, or
+    /// another plan takes over.
     Verifying { since_ms: u64 },
-    /// The target was installed and never responded. Ends when the failed release is back, or cannot be.
+    /// The target was installed and never responded, so the host restores the failed release. Ends when
+    /// that restore has succeeded or failed.
     Reinstalling,
-    /// Starts the failed release again if it is down.
+    /// The rollback was given up. The host starts the failed release again if it is down.
     Resuming,
-    /// Ends when the start lock is released.
+    /// The host is releasing the start lock.
     Unlocking,
 }
 
@@ -65,8 +73,8 @@ impl Ledger {
             .is_some_and(|it| matches!(it.stage, Stage::Locking | Stage::Locked { .. }))
     }
 
-    /// Whether a start lock serves only that rollback. The installed binary then matches the data, so
-    /// the lock may be released while no daemon runs.
+    /// Whether this rollback is the only reason for the start lock, because no plan or restore is changing
+    /// the binary. The installed binary then matches the data, so a daemon that exits may release the lock.
     pub fn locks_only_for_exit(&self) -> bool {
         let is_changing = self.binaries.swapped || self.is_committed() || self.is_restoring();
         self.rollback_at_exit.is_some() && !is_changing
@@ -82,7 +90,8 @@ impl Host {
     }
 }
 
-/// Takes the lock again, because the previous daemon may have released it. The verify timeout starts over.
+/// Resumes after a restart of the daemon. Takes the start lock again, because the previous daemon may have
+/// released it, and restarts the verify timeout of a target that was already started.
 pub(super) fn handle_daemon_start(context: &mut StepContext) {
     if matches!(stage(context), Some(Stage::Verifying { .. })) {
         let since_ms = context.now.ms;
@@ -93,7 +102,8 @@ pub(super) fn handle_daemon_start(context: &mut StepContext) {
     }
 }
 
-/// Makes one transition. Returns `None` if the normal work should continue.
+/// Advances the pending rollback by one step. Returns `None` if there is nothing to do now, so that the
+/// state machine continues with the node's intent.
 pub(super) fn drive(context: &mut StepContext) -> Option<Flow> {
     let pending = context.ledger.rollback_at_exit?;
     let probe = context.memory.probe.clone()?;
@@ -127,7 +137,8 @@ fn drive_stage(
                 has_exited && !context.ledger.has_unfinished_work() && is_retry_due(context);
             may_begin.then(|| attempt(context, probe, pending.target, attempts))
         }
-        // The restore's start has released the lock, unless the files still need it.
+        // The restore is over, so the pending rollback ends. No unlocking is needed: the restore's start
+        // has released the lock, unless the data files are not ready for a start.
         Stage::Verifying { .. } | Stage::Reinstalling => {
             context.ledger.rollback_at_exit = None;
             None
@@ -144,11 +155,12 @@ fn drive_stage(
 
 /// Ends the pending rollback, because the failed release is no longer installed.
 fn end_after_replacement(context: &mut StepContext, installed: Digest) -> Option<Flow> {
-    // A file that an operator has overwritten keeps its mode, and so the lock.
+    // If an operator has overwritten the binary in place, the file still lacks its execute permission, so
+    // the host must release the lock.
     if context.ledger.binaries.external == Some(installed) {
         return Some(enter(context, Stage::Unlocking));
     }
-    // The rollback or plan that has installed the binary is also responsible for its start.
+    // Otherwise this rollback or a plan has installed the binary, and that code also starts it.
     context.ledger.rollback_at_exit = None;
     None
 }
@@ -192,11 +204,12 @@ fn must_reinstall(context: &StepContext, probe: &HealthProbe, pending: RollbackA
             let has_timed_out = waited_ms >= revert::deadlines(context).verify.0;
             has_timed_out && !probe.manager.stopped_by_operator && !is_superseded(context)
         }
-        // The reinstall was put off, because its data checks could not run.
+        // The reinstall was postponed, because its data checks could not run. Begin it again.
         Stage::Reinstalling => ledger.recovery.is_none(),
         Stage::Locking | Stage::Resuming | Stage::Unlocking => false,
     };
-    // The restore of a copy of the whole data directory is never undone.
+    // If the update made a `--back-up-data` copy, the rollback has replaced the whole data directory with
+    // it. The host never undoes that, so it does not reinstall the failed release.
     let is_reversible = ledger.data_copy.is_none();
     has_target_failed
         && is_target_unresponsive(probe, pending)
@@ -216,13 +229,14 @@ pub(super) fn is_reinstalling(context: &StepContext) -> bool {
     stage(context) == Some(Stage::Reinstalling)
 }
 
-/// Whether an operator has since given the node other work than a rollback, or has made it
-/// observe-only.
+/// Whether an operator has since given the node work that is not a rollback or a revert, or has made the
+/// node observe-only, which forbids restarts.
 fn is_superseded(context: &StepContext) -> bool {
     let applied = context.memory.applied.as_ref();
     let has_other_work = context.work().is_some_and(|work| {
         let Intent { goal, restart, .. } = &work.intent;
-        // A rollback stages a saved binary, so it has no URL. Nor has a restart plan.
+        // The staging step of a rollback has no URL, because it uses a saved binary. The staging step of a
+        // restart plan has no URL either, so `restart` tells them apart.
         let stages_rollback = matches!(goal, Goal::Stage { url: None, .. }) && !restart;
         !(work.is_rollback() || stages_rollback || *goal == Goal::Revert)
     });
@@ -246,6 +260,7 @@ fn set_lock(context: &mut StepContext, is_locked: bool) -> Flow {
     context.run_effect(EffectOwner::Cleanup, Effect::SetStartLock { is_locked })
 }
 
+/// Moves the pending rollback to `stage`.
 fn enter(context: &mut StepContext, stage: Stage) -> Flow {
     if let Some(pending) = &mut context.ledger.rollback_at_exit {
         pending.stage = stage;
@@ -260,9 +275,10 @@ pub(super) fn record_result(
     result: &Result<EffectOutput, Failure>,
 ) {
     let next = match (effect, result) {
+        // The data checks have refused, only to protect data that the running process holds in memory.
         (_, Err(failure)) if failure.ends_with_process => return schedule(context),
         (Effect::SetStartLock { is_locked: true }, Ok(_)) => Stage::Locked { attempts: 0 },
-        // The lock may have taken effect nevertheless.
+        // The lock may have taken effect despite the error, so give up through the stages that release it.
         (Effect::SetStartLock { is_locked: true }, Err(_)) => Stage::Resuming,
         (Effect::SetStartLock { is_locked: false }, Ok(_)) => {
             context.ledger.rollback_at_exit = None;
@@ -273,6 +289,7 @@ pub(super) fn record_result(
             context.memory.recovery.retry_at_ms = retry_at_ms;
             return;
         }
+        // Release the lock whether or not the failed release has started.
         (Effect::Start { .. }, _) if stage(context) == Some(Stage::Resuming) => Stage::Unlocking,
         (Effect::Start { .. }, Ok(_)) if is_reversible_attempt(context) => Stage::Verifying {
             since_ms: context.now.ms,
@@ -282,20 +299,24 @@ pub(super) fn record_result(
     enter(context, next);
 }
 
-/// Whether the running restore is this rollback's own, and leaves the data directory in place. The ledger
-/// forgets a data-directory copy once its binary runs, so this must be decided at the start.
+/// Whether the running restore is an attempt of this rollback, and does not replace the data directory with
+/// a `--back-up-data` copy. Only such an attempt enters `Verifying`, from which it can be undone.
+///
+/// This must be decided when the target starts, because the ledger forgets the copy once the target runs.
 fn is_reversible_attempt(context: &StepContext) -> bool {
     let ledger = &context.ledger;
     let is_attempt = matches!(stage(context), Some(Stage::Locked { attempts: 1.. }));
     is_attempt && ledger.is_restoring() && ledger.data_copy.is_none()
 }
 
-/// Schedules the rollback that was just refused, if it was automatic and the node has failed.
+/// Schedules the rollback that was just refused to run at the process's exit, if it was automatic and the
+/// node is unhealthy or has crashed.
 fn schedule(context: &mut StepContext) {
     let Some((work, probe)) = context.work().zip(context.memory.probe.as_ref()) else {
         return;
     };
-    // Only an automatic rollback must keep the writes. An operator can accept their loss instead.
+    // `must_keep_writes` marks an automatic rollback. If an operator's rollback is refused, the operator
+    // can repeat it and accept the loss.
     let Goal::Rollback {
         target,
         is_unhealthy,
@@ -305,7 +326,7 @@ fn schedule(context: &mut StepContext) {
         return;
     };
     let has_failed = *is_unhealthy || context.ledger.crash_count() > 0;
-    // One node of a hard fork must not change its version alone.
+    // In a hard fork all nodes must run the same version, so no node may roll back alone.
     let is_possible = has_failed && !work.intent.hard_fork;
     if is_possible
         && let Some(failed) = probe.database.installed

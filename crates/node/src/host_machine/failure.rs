@@ -1,8 +1,10 @@
-//! Ends the host's current work with a failure: chooses the failure's class and writes its message.
+//! Ends the host's *work*, its progress on the current intent, with a failure. Chooses the failure's class
+//! and writes its message.
 //!
 //! The class tells the leader what went wrong. `HealthGateFailed` and `LauncherActivationFailed` (the
 //! database did not start) blame the release, and can quarantine it, which blocks further rolls of it.
-//! This module replaces them if the daemon or changed settings may be the cause.
+//! If the daemon itself or changed settings may be the cause, this module reports `RejoinFailed` or
+//! `ApplyFailed` instead, which quarantine nothing.
 //!
 //! The *commit point* is the rename of the new binary into place.
 
@@ -17,18 +19,21 @@ use super::ledger::Work;
 use super::part::{Part, RestartPart};
 use super::{fence, reports, revert};
 
-/// Fails the work. Before the commit point, the node is reverted first. After it, the host
-/// changes nothing more and waits for a rollback.
+/// Reports the work as failed. Before the commit point, the host first reverts the node to its state before
+/// the update. After it, the host leaves the node as it is and waits for a rollback.
 pub(super) fn fail(
     context: &mut StepContext,
     step: Step,
     class: Class,
     detail: impl Into<String>,
 ) -> Flow {
-    // A rollback that fails to start may get one more attempt, without the host's firewall rules.
+    // The firewall rules that shut clients out may be what keeps the database from starting. A rollback
+    // that fails to start may therefore get one more attempt without them, instead of failing now.
     if let Some(flow) = fence::step_aside(context, step, class) {
         return flow;
     }
+    // If the previous binary fails to start just as the release did, report that the release is not at
+    // fault.
     fence::compare_failed_starts(context, step, class);
     let detail = detail.into();
     let (reported, detail) = match suspect_settings(context, class) {
@@ -41,6 +46,7 @@ pub(super) fn fail(
         detail: add_log_hint(context, class, detail),
     };
     if context.work().is_some_and(|work| work.past_commit_point) {
+        // The outlook tells the leader that the host will try to recover from the failure automatically.
         let outlook = will_fall_back(context, class).then_some(Outlook::FallsBack);
         reports::report_answer(context, answer);
         reports::attach_outlook(context, outlook);
@@ -49,8 +55,8 @@ pub(super) fn fail(
     revert::revert_and_answer(context, answer)
 }
 
-/// If changed settings may have caused a failure of the new process, returns their description and a
-/// class that does not quarantine the release.
+/// If the database was started with changed settings that may have caused this failure, returns a
+/// description of those settings and the class to report. That class never quarantines the release.
 fn suspect_settings(context: &StepContext, class: Class) -> Option<(String, Class)> {
     let probe = context.memory.probe.as_ref()?;
     let settings = probe.manager.changed_settings.clone()?;
@@ -60,12 +66,13 @@ fn suspect_settings(context: &StepContext, class: Class) -> Option<(String, Clas
         Class::LauncherActivationFailed => Class::ApplyFailed,
         _ => return None,
     };
+    // A rollback or a restart plan quarantines nothing anyway, so it keeps its original class.
     let can_quarantine = !work.is_rollback() && !work.intent.restart;
     Some((settings, if can_quarantine { blameless } else { class }))
 }
 
-/// Whether the database failed to start or to become healthy. After a failed restore, it was never
-/// started.
+/// Whether the database failed to start or to become healthy. False while the restore of a database backup
+/// is incomplete (`awaiting_restore`), because the host has then never started the database.
 fn has_process_failed(context: &StepContext, class: Class) -> bool {
     matches!(
         class,
@@ -73,7 +80,8 @@ fn has_process_failed(context: &StepContext, class: Class) -> bool {
     ) && context.ledger.binaries.awaiting_restore.is_none()
 }
 
-/// Whether the host will undo this failed rollback, and reinstall the binary that worked. See `fallback`.
+/// Whether this is a rollback whose binary does not come up, so that the host will reinstall the binary
+/// that ran before the rollback (`working_binary`). The module `fallback` does that.
 fn will_fall_back(context: &StepContext, class: Class) -> bool {
     let (Some(probe), Some(work)) = (&context.memory.probe, context.work()) else {
         return false;
@@ -93,7 +101,8 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     if will_fall_back(context, class) {
         parts.push("the host will try to reinstall the binary that worked".to_owned());
     }
-    // A failed start already includes its own, newer description.
+    // Add the process manager's description of the exit. If the start itself failed, `detail` already has a
+    // newer one.
     if class == Class::HealthGateFailed {
         parts.extend(manager.failure.clone());
     }
@@ -103,15 +112,16 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     parts.join("; ")
 }
 
-/// Fails the work because an effect failed. A full disk overrides `class`, because it is the
-/// more useful diagnosis. The daemon's own failure never has a class that quarantines the release.
+/// Fails the work because an effect failed. A full disk overrides `class`, because it is the more useful
+/// diagnosis. If the fault lies with the daemon or its host (`is_own`), the release is not quarantined.
 pub(super) fn fail_with_effect_error(
     context: &mut StepContext,
     step: Step,
     class: Class,
     failure: &Failure,
 ) -> Flow {
-    // A failed rollback quarantines nothing, and `fallback` depends on its class.
+    // A failed rollback keeps its class. It quarantines nothing anyway, and `fallback` needs the class to
+    // recognize that the database did not start.
     let spares_release = failure.is_own && !context.work().is_some_and(Work::is_rollback);
     let class = match class {
         _ if failure.kind == FailureKind::DiskFull => Class::DiskFull,
@@ -131,8 +141,8 @@ pub(super) fn fail_with_effect_error(
     fail(context, step, class, detail)
 }
 
-/// If the data checks have refused an operator's command, reports the options with which they would
-/// proceed. An automatic rollback has no such command.
+/// If the data checks have refused an operator's command, reports the options that would let it proceed,
+/// such as `--accept-loss`. An automatic rollback reports none, because there is no command to add them to.
 fn report_required_options(context: &mut StepContext, failure: &Failure) {
     let policy = context.work().and_then(|it| it.intent.data_policy.as_ref());
     let is_automatic = policy.is_some_and(|it| it.recovery);
@@ -141,7 +151,8 @@ fn report_required_options(context: &mut StepContext, failure: &Failure) {
     }
 }
 
-/// Returns the command-line flag that limits the effect of this part, if there is one.
+/// Returns the command-line flag that sets the timeout of this step, if there is one. `part` is the
+/// substep, which tells the stop of a restart from its start.
 fn timeout_flag(step: Step, part: Part) -> Option<&'static str> {
     match step {
         Step::Staging => Some("--staging-deadline"),
@@ -152,7 +163,8 @@ fn timeout_flag(step: Step, part: Part) -> Option<&'static str> {
     }
 }
 
-/// Names the flag that raises a timeout, except in a rollback, whose command has no such flags.
+/// Appends the advice to raise `flag` to `detail`. A rollback gets no advice, because its command has no
+/// timeout flags.
 fn add_timeout_flag(context: &StepContext, detail: String, flag: &str) -> String {
     if context.work().is_some_and(Work::is_rollback) {
         return detail;
@@ -160,7 +172,8 @@ fn add_timeout_flag(context: &StepContext, detail: String, flag: &str) -> String
     format!("{detail}; to allow more time, raise {flag}")
 }
 
-/// Like `add_timeout_flag`, but not for a database that has exited, which more time does not help.
+/// Like `add_timeout_flag`, but adds no advice if the database has exited, because more time would not
+/// help.
 pub(super) fn add_timeout_flag_if_running(
     context: &StepContext,
     detail: String,

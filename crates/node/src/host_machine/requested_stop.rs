@@ -1,9 +1,10 @@
 //! Handles an operator's stop of a database that an active plan has already updated, such as
-//! `systemctl stop` during the soak.
+//! `systemctl stop` during the *soak*, the time for which an updated node must stay healthy.
 //!
 //! Such a stop is no failure of the release, so neither the host nor the leader judges the node's
-//! health until the database is back. If the outage outlasts the plan's `health_grace`, the host reports
-//! it as an external change, which pauses the plan. A shorter one, as in a reboot, only restarts the soak.
+//! health until the database is back. If the outage outlasts `health_grace`, the time for which the plan
+//! tolerates an unhealthy node, the host reports an external change, which pauses the plan. A shorter
+//! outage, as in a reboot, only restarts the soak.
 
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
@@ -35,7 +36,8 @@ impl Ledger {
 
 /// Begins, reports or ends the outage according to the latest probe.
 pub(super) fn track(context: &mut StepContext) {
-    // Each early return below ends the outage.
+    // This removes the outage from the ledger, and the last line puts it back. Each early return therefore
+    // ends it.
     let ongoing = context.ledger.requested_stop.take();
     let (Some(deadlines), Some(probe)) = (plan_deadlines(context), &context.memory.probe) else {
         return;
@@ -52,7 +54,8 @@ pub(super) fn track(context: &mut StepContext) {
         stop.started_ms = None;
     } else {
         let started_ms = *stop.started_ms.get_or_insert(probe.at_ms);
-        // A release that does not come back after its start is judged as usual.
+        // The database was started again, but is still not healthy after the verify timeout. End the
+        // outage, so that the usual health checks judge the release.
         if context.elapsed(started_ms) > deadlines.verify.0 {
             return;
         }
@@ -60,7 +63,8 @@ pub(super) fn track(context: &mut StepContext) {
     let unhealthy_since_ms = context.memory.health.unhealthy_since_ms();
     let is_lasting =
         unhealthy_since_ms.is_some_and(|since| context.elapsed(since) > deadlines.health_grace.0);
-    // Without the cluster's state, the host does not know whether the plan is still active.
+    // `applied` is the host's copy of the cluster state. Without it, the plan may have ended, so do not
+    // report.
     let is_plan_known = context.memory.applied.is_some();
     if is_lasting && is_plan_known && !stop.is_reported {
         stop.is_reported = true;
@@ -70,9 +74,10 @@ pub(super) fn track(context: &mut StepContext) {
     context.ledger.requested_stop = Some(stop);
 }
 
-/// Whether the process manager shows a requested stop that did not come from this host.
+/// Whether the process manager shows that the database was stopped on request, and not by this daemon.
 const fn has_operator_stopped(context: &StepContext, probe: &HealthProbe) -> bool {
-    // No process is expected after the host's own stop or a reboot.
+    // The ledger expects no process after the daemon's own stop or after a reboot. An action in flight may
+    // be the daemon's own stop too.
     let should_run =
         context.ledger.expected.process.is_some() && context.ledger.in_flight.is_none();
     should_run && probe.is_down() && probe.manager.is_stop_requested
@@ -84,25 +89,28 @@ const fn stays_stopped(probe: &HealthProbe) -> bool {
     probe.is_down() && (probe.manager.stopped_by_operator || probe.manager.query_error.is_some())
 }
 
-/// Returns the deadlines of the plan that has put the node on its target, unless that plan has ended.
+/// Returns the deadlines of the plan that has started its target binary on this node. Returns `None` if the
+/// node has not come that far, the plan is rolling it back, or the plan has ended.
 fn plan_deadlines<'a>(context: &'a StepContext) -> Option<&'a Deadlines> {
     let work = context.work()?;
     let is_on_target = match &work.phase {
         Phase::At(step) => *step >= Step::Verifying,
+        // The host has reported its result for this node, but the plan may still be updating others.
         Phase::Answered { answer, .. } => matches!(
             answer,
             IntentResult::Updated { .. } | IntentResult::AlreadyOnTarget
         ),
         Phase::Accepted | Phase::Reverting(_) => false,
     };
-    // A rollback is excluded. `Stage` is the goal of a node that was already on the target.
+    // `Stage` counts too, because a node that already ran the target binary gets no `Update` goal.
     let is_forward = matches!(work.intent.goal, Goal::Update { .. } | Goal::Stage { .. });
     let applied = context.memory.applied.as_ref();
     let is_active = applied.is_none_or(|it| it.is_plan_active);
     (is_on_target && is_forward && is_active).then_some(&work.intent.deadlines)
 }
 
-/// Keeps the outage from counting against the current step.
+/// Restarts the timer of the plan's current step and forgets the time of the exit, so that the outage does
+/// not make that step fail.
 fn restart_step_timeout(context: &mut StepContext) {
     let now_ms = context.now.ms;
     context.memory.exits.first_exit_ms = None;

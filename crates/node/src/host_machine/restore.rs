@@ -1,6 +1,12 @@
-//! Restores an earlier database binary without instructions from the leader, and reports the
-//! outcome of any such recovery. `isolation`, `fallback` and `exit_rollback` decide when a restore
-//! is allowed, and choose the binary.
+//! Restores an earlier database binary without instructions from the leader.
+//!
+//! A *recovery* is what a host does on its own for a failing database: it starts the installed binary, or
+//! restores another one. This module reports the outcome of both. Three modules decide on a restore, and
+//! choose its binary:
+//!
+//! - `isolation`, if the host has no quorum, or a binary that was installed outside a plan is unhealthy.
+//! - `fallback`, if a rollback has failed after stopping the database.
+//! - `exit_rollback`, once a failed release has exited whose rollback was refused while it ran.
 //!
 //! The data checks come first, and refuse a restore that would lose data. A restore then has four
 //! parts: copy the binary next to the install path (prepare), rename it into place (swap), stop the
@@ -21,7 +27,8 @@ use super::{
     data_checks, data_loss, exit_rollback, fallback, isolation, probes, reports, revert, swap,
 };
 
-/// The volatile state of a recovery. `IsolatedRecovery` is its durable progress.
+/// The state of a recovery that is kept only in memory. `IsolatedRecovery`, in the ledger, is its durable
+/// progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct RecoveryAttempt {
     pub stage: RestoreStage,
@@ -29,19 +36,20 @@ pub(super) struct RecoveryAttempt {
     pub began_isolated: bool,
     /// The earliest time to try a restore again.
     pub retry_at_ms: u64,
-    /// The generation whose failed rollback this daemon has tried to undo. See `fallback`.
+    /// The generation of the rollback intent whose failure `fallback` has already tried to undo.
     pub fallback_for: Option<Generation>,
 }
 
 /// What this daemon has learned during the current restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum RestoreStage {
-    /// Ends when the data checks allow the restore. If they cannot run, the recovery returns to
-    /// `previous`.
+    /// The data checks have not allowed the restore yet. If they cannot run, `Ledger::recovery` is reset to
+    /// `previous`, its value before the restore.
     Unchecked { previous: Option<IsolatedRecovery> },
     /// The data checks have allowed the restore.
     Allowed,
-    /// The restored binary did not start, so its next start is made without the firewall rules.
+    /// The restored binary did not start. The next start is made without the firewall rules that shut
+    /// clients out, in case they are the cause.
     FailedToStart,
 }
 
@@ -51,8 +59,8 @@ impl Default for RestoreStage {
     }
 }
 
-/// Starts a restore of `digest`. The recovery ends at once if there is no such binary, it is already
-/// installed, or it would discard client writes.
+/// Starts a restore of the binary `digest`. The recovery ends at once if `digest` is `None`, that binary is
+/// already installed, or returning to it would discard client writes.
 pub(super) fn begin_restore(
     context: &mut StepContext,
     probe: &HealthProbe,
@@ -79,8 +87,9 @@ pub(super) fn begin_restore(
 /// Runs the next part of a restore.
 pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest: Digest) -> Flow {
     if matches!(part, RestorePart::Swap | RestorePart::Stop) {
-        // The database may have recovered and have clients. The leader does not count this node
-        // as unavailable, so stopping it could take down too many.
+        // Check again before each disruptive part, because the database may have recovered and have
+        // clients. The leader does not count this node as unavailable, so a stop could leave too few nodes
+        // serving.
         let Some(probe) = probes::recent_probe(context) else {
             return Flow::Wait;
         };
@@ -91,6 +100,7 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
         }
     }
     let effect = match part {
+        // The data checks run before the first part.
         RestorePart::Prepare if context.memory.recovery.stage != RestoreStage::Allowed => {
             let deadlines = revert::deadlines(context);
             let task = DataTask {
@@ -111,7 +121,8 @@ pub(super) fn drive_restore(context: &mut StepContext, part: RestorePart, digest
     context.run_effect(EffectOwner::IsolatedRecovery, effect)
 }
 
-/// Ends the restore before `part`, and leaves the running process alone.
+/// Ends the restore before `part`, and leaves the running process alone. If the binary has been swapped
+/// already, begins to undo the swap.
 fn abandon_restore(context: &mut StepContext, part: RestorePart, probe: &HealthProbe) -> Flow {
     let has_swapped = part == RestorePart::Stop;
     context.ledger.recovery = match probe.database.digest {
@@ -119,13 +130,15 @@ fn abandon_restore(context: &mut StepContext, part: RestorePart, probe: &HealthP
             part: UndoPart::Prepare,
             digest: running,
         }),
+        // `Healed` keeps a brief relapse from starting another restore.
         _ if probe.responds() => Some(IsolatedRecovery::Healed),
         _ => None,
     };
     Flow::Continue
 }
 
-/// Reinstalls the running binary after an abandoned restore.
+/// Runs the next part of undoing the swap of an abandoned restore: prepares the running binary, `digest`,
+/// and swaps it back into place.
 pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Digest) -> Flow {
     let installed = context
         .memory
@@ -145,7 +158,8 @@ pub(super) fn undo_restore(context: &mut StepContext, part: UndoPart, digest: Di
     context.run_effect(EffectOwner::IsolatedRecovery, effect)
 }
 
-/// Returns the effect that copies `digest` next to the install path, and records the file.
+/// Returns the effect that copies the binary `digest` next to the install path, and notes that copy in the
+/// ledger.
 fn prepare_effect(context: &mut StepContext, digest: Digest, from: BinarySource) -> Effect {
     context.ledger.binaries.prepared = Some(digest);
     let timeout = revert::deadlines(context).backup;
@@ -161,7 +175,8 @@ fn swap_effect(context: &mut StepContext, digest: Digest) -> Effect {
     context.ledger.binaries.swapped = true;
     Effect::Swap {
         digest,
-        // No permit covers a recovery, so there is no lease to expire.
+        // In a plan, the swap must happen before its permit expires. A recovery has no permit, so it has no
+        // deadline.
         not_after_ms: None,
         locked: false,
     }
@@ -180,8 +195,8 @@ pub(super) fn handle_recovery_result(
         },
         Some(IsolatedRecovery::Undoing { part, digest }) => {
             let part = Part::from(part).following().into();
-            // Give up on a failure. Either the process has exited, or `status` shows that the
-            // installed and running binaries differ.
+            // If the undo fails, give up. Either the process has exited, so that there is nothing to
+            // reinstall, or `status` shows the operator that the installed and running binaries differ.
             context.ledger.recovery = result
                 .is_ok()
                 .then_some(IsolatedRecovery::Undoing { part, digest });
@@ -197,6 +212,7 @@ pub(super) fn handle_recovery_result(
     }
 }
 
+/// Advances the restore after a successful effect. The start of the database ends it.
 fn complete_restore_part(
     context: &mut StepContext,
     effect: &Effect,
@@ -216,7 +232,8 @@ fn complete_restore_part(
     }
 }
 
-/// Ends the restore, unless another attempt may succeed.
+/// Handles a failed effect. Postpones the restore if its data checks hit a temporary error, repeats a
+/// failed start once without the firewall rules, and otherwise ends the restore.
 fn handle_restore_failure(
     context: &mut StepContext,
     effect: &Effect,
@@ -227,7 +244,8 @@ fn handle_restore_failure(
     let is_fenced = context.ledger.data.holds_writes;
     match effect {
         Effect::Data(_) if may_pass => postpone_restore(context),
-        // The firewall rules that keep clients out may be the cause. See `fence`.
+        // The start failed while the firewall rules shut clients out, and those rules may be the cause.
+        // `steps_aside` is set for a start that already ran without them.
         Effect::Start {
             steps_aside: false, ..
         } if is_fenced => {
@@ -245,8 +263,8 @@ fn handle_restore_failure(
     }
 }
 
-/// Puts off a restore whose data checks could not run. Until the retry, it does not hold up work from
-/// the leader.
+/// Postpones a restore whose data checks could not run. It resets `Ledger::recovery`, so that the host can
+/// act on the leader's intents until the retry.
 const fn postpone_restore(context: &mut StepContext) {
     let attempt = &mut context.memory.recovery;
     attempt.retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
@@ -284,7 +302,8 @@ fn report_outcome(context: &mut StepContext, restored: Option<Digest>, outcome: 
         let detail = format!("while it had no quorum, this host {outcome}");
         Notice::ActedIsolated { detail }
     } else {
-        // The only other reason for a restore is an external change, which this report follows up.
+        // The only other reason for a restore is a binary that was installed outside a plan and is
+        // unhealthy.
         let detail = format!(
             "a binary installed outside aegis-updates did not become healthy; this host {outcome}"
         );

@@ -1,13 +1,15 @@
 //! The steps of a node's update that follow the database restart: `Verifying`, `Rejoining` and
 //! `Soaking`.
 //!
-//! The database must be healthy at the expected version before the node returns to rotation. It
-//! must then soak before the host reports success and the next node can be updated. This keeps a
-//! bad release from reaching clients or further nodes.
+//! The database must be healthy at the expected version before the node returns to rotation. It must then
+//! *soak*, which is to stay healthy for a set time, before the host reports success and the next node can
+//! be updated. This keeps a bad release from reaching clients or further nodes.
 //!
-//! Each step consists of parts (see `part`). Host checks are the plan's hooks and the checks in
-//! the host's configuration. A baseline is the time at which a peer database last saw this node
-//! before the restart.
+//! - `Work` is the host's stored progress on the update. Each step consists of substeps, called *parts*.
+//! - The *comparison* is the data check that counts the records, and compares them with the count from
+//!   before the restart.
+//! - *Host checks* are the plan's hooks and the checks in the host's configuration.
+//! - A *baseline* is the time at which a peer database last saw this node's old process.
 
 use std::collections::BTreeMap;
 
@@ -53,11 +55,13 @@ pub struct PeerEvidence {
 }
 
 impl Work {
-    /// Returns the extra time by which the comparison of the data starts early, if it does.
+    /// Returns how much earlier than usual the comparison may start, or `None` if it starts at the usual
+    /// time.
     ///
-    /// A comparison normally starts while verification waits for its last probe. A release's first
-    /// comparison starts one probe interval sooner, and spends that time only on listing the files, so
-    /// it counts no record earlier. A rollback gains nothing, because its probes follow each other closely.
+    /// Verification needs several healthy probes, and the comparison usually starts when only one is
+    /// missing. The first attempt at an update's comparison starts when two are missing. The host spends
+    /// that extra probe interval only on listing the files, so it counts no record earlier than usual. A
+    /// rollback gets no extra time, because its probes follow each other closely.
     pub fn comparison_lead(&self) -> Option<Millis> {
         let deadlines = &self.intent.deadlines;
         let is_first_attempt =
@@ -96,7 +100,8 @@ fn finish_verification(context: &mut StepContext, work: &Work, probe: &HealthPro
     if let Some(flow) = data_checks::verify_data(context, work) {
         return flow;
     }
-    // Return to rotation early if the database needs no peers. `Rejoining` retries a failed undrain.
+    // A database that `serves_alone` can take clients before its peers have seen it, so return it to
+    // rotation now. If the undrain fails, `Rejoining` retries it.
     let can_serve_early = probe.serves_alone && work.progress.failure.is_none();
     if can_serve_early && !waits_for_others(context, work) {
         if context.ledger.rotation.drained {
@@ -107,11 +112,12 @@ fn finish_verification(context: &mut StepContext, work: &Work, probe: &HealthPro
     work::enter(context, Step::Rejoining)
 }
 
-/// Whether the data is compared while verification waits for its last probes, which shortens the time
-/// out of rotation.
+/// Whether enough probes have passed to start the comparison while verification waits for the remaining
+/// ones. That overlap shortens the time out of rotation.
 ///
-/// The comparison must not end before the second-to-last probe. Once it has passed, a rollback no longer
-/// restores the whole copy of the data.
+/// The comparison must not pass before the second-to-last probe. Until it passes, a rollback can restore all
+/// files from the copy that was made before the restart, and a release that fails an early probe should get
+/// that rollback.
 fn may_compare_early(context: &StepContext, work: &Work, required_probes: u32) -> bool {
     let probes_left = if work.comparison_lead().is_some() {
         2
@@ -135,8 +141,9 @@ fn describe_wrong_version(work: &Work, probe: &HealthProbe) -> String {
 /// Waits for further probes, or fails the work if the verify timeout has passed.
 fn wait_or_time_out(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
-    // The timeout starts again after each data check, whose time and load are not the release's
-    // fault. `verify_data` limits their repetition.
+    // `changed_ms` is when the host's last action, such as a data check, ended. Extend the timeout so that
+    // it runs from then, because the time and load of those actions are not the release's fault.
+    // `verify_data` limits how often a check is repeated, so the timeout still expires.
     let own_ms = context.memory.changed_ms.saturating_sub(work.since_ms);
     let timeout = Millis(deadlines.verify.0.saturating_add(own_ms));
     if context.elapsed(work.since_ms) < timeout.0 {
@@ -161,8 +168,8 @@ fn wait_or_time_out(context: &mut StepContext, work: &Work, probe: &HealthProbe)
     fail_health_check(context, Step::Verifying, probe, detail)
 }
 
-/// Returns the node to rotation: waits until it has rejoined, undrains it, makes it ready and
-/// waits up to `ready_settle` for load balancers to notice.
+/// Returns the node to rotation. It waits until the database has rejoined its peers, undrains the node and
+/// marks it ready. It then waits for the load balancers to notice, for at most the plan's `ready_settle`.
 pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(flow) = fail_if_unhealthy(context, work, probe) {
@@ -171,7 +178,7 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
     let timed_out = context.elapsed(work.since_ms) >= deadlines.rejoin.0;
     match RejoinPart::from(work.progress.part) {
         RejoinPart::AwaitPeers if work.peers.rejoin.is_some() => context.next_part(),
-        // If the adapter reports on replication, wait until the database has caught up.
+        // Some databases report their replication state. For those, rejoining means having caught up.
         RejoinPart::AwaitPeers if probe.replication.is_some() => {
             await_catch_up(context, work, probe, timed_out)
         }
@@ -200,7 +207,8 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
     }
 }
 
-/// Asks the peers repeatedly, until one of them has seen the new process. A rollback does not wait.
+/// Asks the peers repeatedly, until one of them has seen the new process, and fails the update at the
+/// timeout. A rollback does not wait, and relies on the node's own health.
 fn await_peer_contact(context: &mut StepContext, work: &Work, timed_out: bool) -> Flow {
     if matches!(work.intent.goal, Goal::Rollback { .. }) {
         return accept_own_health(context);
@@ -281,8 +289,9 @@ fn return_to_rotation(context: &mut StepContext) -> Flow {
     Flow::Continue
 }
 
-/// Handles the peers' `last_seen` times. While the database is down they become the baseline.
-/// In `Rejoining`, a later time shows that the node has rejoined.
+/// Handles the times at which the healthy peers last saw this node. A peer's time is `None` if it does not
+/// list the node. Before `Rejoining`, the times become the baselines. In `Rejoining`, a time after its
+/// baseline shows that the node has rejoined.
 pub(super) fn handle_peer_responses(
     context: &mut StepContext,
     peers: BTreeMap<String, Option<u64>>,
@@ -308,6 +317,7 @@ pub(super) fn handle_peer_responses(
             (Some(Some(baseline)), Some(last_seen)) if last_seen > *baseline => {
                 work.peers.rejoin = Some(Rejoin::Peers);
             }
+            // The peer has not seen the new process yet.
             (Some(_), _) => {}
             // This peer was not reachable earlier, so its first response is the baseline.
             (None, _) => {
@@ -320,7 +330,8 @@ pub(super) fn handle_peer_responses(
     }
 }
 
-/// Waits until the database has been healthy for a full soak period, then runs the host checks.
+/// Waits until the database has been healthy for a full soak period, runs the host checks, and reports
+/// success. A rollback has no soak period. Fails if no such period is completed within `soaking_max`.
 pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(flow) = fail_if_unhealthy(context, work, probe) {
@@ -357,6 +368,8 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
     }
     // A rollback skips the host checks, so that a broken check cannot block it.
     if is_rollback || SoakPart::from(work.progress.part) == SoakPart::Done {
+        // Report whether clients' SQL statements fail more often than before the update. That may have to
+        // wait for a new reading of the database's counters.
         if !statements::conclude_soak(context, work) {
             return Flow::Wait;
         }
@@ -367,9 +380,10 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
 
 /// Runs the host checks and handles their failures.
 ///
-/// A failing check gets the same grace period as an unhealthy database. A check that gives no
-/// result is retried indefinitely, and the node's update stays in progress. An outage of the
-/// check therefore neither rolls back a good release nor lets a bad one continue.
+/// A check that reports a failure (`FailureKind::Permanent`) is retried for `health_grace`, like an
+/// unhealthy database, and then fails the update. A check that gives no result is retried indefinitely, and
+/// the node's update stays in progress. An outage of the check therefore neither rolls back a good release
+/// nor lets a bad one continue.
 fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
     let Some(failure) = &work.progress.failure else {
         return context.run_for_work(Effect::Check {
@@ -403,7 +417,7 @@ fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
     Flow::Continue
 }
 
-/// Whether any peer has provided a baseline.
+/// Whether any peer has responded to a query, even if it did not list this node.
 fn has_peer_baseline(work: &Work) -> bool {
     work.peers
         .baselines

@@ -6,7 +6,8 @@
 //! of its nodes runs, so that such a start never puts an older binary on newer data.
 //!
 //! Every second, each node's daemon publishes a `Sharer` report, reads those of the others, and calls
-//! `decide`. Throughout this module, `file` is the digest of the shared file's current content.
+//! `decide`. Throughout this module, `file` is the digest of the shared file's current content. The file
+//! *follows* a binary by being replaced with it.
 
 #[cfg(test)]
 mod tests;
@@ -23,19 +24,21 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct History {
-    /// The binary that the node's data needs: the one that it last ran outside an update, or the newer
-    /// one that an update has started.
+    /// The binary that the node's data needs. It is the one that the node last ran outside an update, or a
+    /// newer one that an update has started.
     pub settled: Option<Binary>,
-    /// The binary from which the node was rolled back or downgraded, if that was its last change.
+    /// The binary from which the node was rolled back or downgraded, if that was the node's last change of
+    /// binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rejected: Option<Digest>,
-    /// The file's content when it was last equal to a node's binary. Content that is neither this nor a
-    /// node's binary was put there by an operator.
+    /// The file's content when it was last equal to a node's binary. If the file holds neither this nor a
+    /// node's binary, an operator has replaced it.
     pub followed: Option<Binary>,
-    /// Every content that `followed` has had.
+    /// The digest of every binary that `followed` has named. The daemon may put a backed-up binary into the
+    /// file only if the file has held that binary before.
     pub held: BTreeSet<Digest>,
-    /// The file's content when a database that is not a node last used it. The file does not go
-    /// below that version.
+    /// The file's content when it was last run by a database that aegis-updates does not manage. That
+    /// database's data may need this version, so no daemon puts an older one in the file.
     pub run_by_other: Option<Binary>,
 }
 
@@ -44,13 +47,13 @@ pub struct History {
 #[non_exhaustive]
 pub struct Sharer {
     pub history: History,
-    /// The running binary, which can be ahead of the history.
+    /// The running binary. It can differ from `History::settled`, for example during an update.
     pub running: Option<Digest>,
     /// The target of the update or rollback that the node is in.
     pub updating_to: Option<Digest>,
-    /// The file can be replaced without changing which binary this node starts after a reboot, because
-    /// the process manager's saved configuration names the private copy. A PM2 node that no plan has
-    /// restarted is exempt: between plans, its saved entry deliberately names the shared file.
+    /// The file can be replaced without changing which binary this node starts after a reboot, because the
+    /// process manager's saved configuration names the private copy. This is also set for a PM2 node that
+    /// no plan has restarted: between plans, PM2's saved entry for it deliberately names the shared file.
     pub has_moved: bool,
     #[serde(default)]
     pub access: Access,
@@ -73,18 +76,21 @@ pub enum Access {
     CoveredBehindLink,
 }
 
-/// The nodes of one file. A daemon that does not respond has no report.
+/// The nodes that share one file, each with its daemon's report, or `None` if that daemon does not respond.
 pub type Sharers = [(NodeName, Option<Sharer>)];
 
+/// What to do about the shared file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// The file stays as it is, and there is nothing to report.
     Keep,
-    /// The file must change, but a reboot would still start a node from it. See `Sharer::has_moved`.
+    /// The file must change, but only once no node would be started from it after a reboot. See
+    /// `Sharer::has_moved`.
     AwaitMoves,
     /// The file is to be replaced with this binary.
     Replace(Binary),
-    /// The file should hold this binary, and an operator has to act.
+    /// The file should hold this binary, but the obstacle prevents that. The daemon reports it to the
+    /// operator.
     Report(Binary, Obstacle),
 }
 
@@ -103,10 +109,12 @@ pub enum Obstacle {
 }
 
 impl Sharer {
-    /// Records that an update is about to start `target`. Returns whether the file must follow it now.
+    /// Records that an update is about to start `target`. Returns whether the file must follow `target`
+    /// now.
     ///
-    /// A release can rewrite the data as it starts, so it counts from just before that start. That is
-    /// unnecessary for a downgrade, and for a node that cannot start the shared file.
+    /// A release can rewrite the data as soon as it starts, so `target` becomes the node's `settled` binary
+    /// before that start. This is skipped for a downgrade, which leaves the file's newer version safe to
+    /// start, and for a node whose configuration cannot start the shared file.
     pub fn expect_start(&mut self, target: &Binary) -> bool {
         let is_up_to_target = |it: &Binary| is_below(&it.version, &target.version) || it == target;
         let must_follow = self.access == Access::Direct
@@ -122,17 +130,19 @@ impl Sharer {
         self.access == Access::Direct && self.history.rejected == Some(file)
     }
 
-    /// Returns a node whose unresponsive daemon keeps the file on a binary that this node has rolled back.
+    /// If the file still holds a binary that this node has rolled back, only because another node's daemon
+    /// does not respond, returns that other node.
     ///
-    /// During a plan there is none. The plan reports that daemon, and may be installing the binary again.
+    /// Returns `None` during a plan. The plan already reports the unresponsive daemon, and may be
+    /// installing the same binary again.
     pub fn awaits_report_of<'a>(&self, file: Digest, sharers: &'a Sharers) -> Option<&'a NodeName> {
         let node = first_unresponsive(sharers)?;
         let is_still_needed = highest(file, sharers)?.digest == file;
         (self.is_exposed_to(file) && !is_still_needed && !self.is_in_plan).then_some(node)
     }
 
-    /// Returns the nodes that keep the file on a binary that this node has rolled back, because they still
-    /// need it and no plan is about to change them.
+    /// If the file still holds a binary that this node has rolled back, returns the nodes that keep it
+    /// there: those that need that binary, and that no plan is about to change.
     pub fn held_back_by<'a>(&self, file: Digest, sharers: &'a Sharers) -> Vec<&'a NodeName> {
         let mut nodes = Vec::new();
         for (node, report) in sharers {
@@ -150,7 +160,8 @@ impl Sharer {
 }
 
 impl History {
-    /// Records the binary that the node now needs. A change to an older version rejects the previous one.
+    /// Records the binary that the node now needs. If it is an older version, the previous binary becomes
+    /// `rejected`. Any other change of binary clears `rejected`.
     pub fn settle(&mut self, binary: Binary) {
         if let Some(earlier) = &self.settled
             && earlier.digest != binary.digest
@@ -160,15 +171,16 @@ impl History {
         self.settled = Some(binary);
     }
 
-    /// Records the file's content, if it is a binary that the nodes know. `is_run_by_other` means that a
-    /// database that is not a node uses the file.
+    /// Records the file's content in `followed`, if it is a binary that the nodes know. `is_run_by_other`
+    /// is set if a database that aegis-updates does not manage runs the file.
     pub fn follow(&mut self, file: Digest, is_run_by_other: bool, sharers: &Sharers) {
         let Some(binary) = known_content(file, sharers) else {
             return;
         };
         self.followed = Some(binary.clone());
         self.held.insert(file);
-        // No daemon takes the file below `run_by_other`. If it is lower, an operator has overruled that.
+        // No daemon puts a version below `run_by_other` in the file. If the file holds one anyway, an
+        // operator has overruled that minimum, so forget it.
         self.run_by_other
             .take_if(|minimum| is_below(&binary.version, &minimum.version));
         if is_run_by_other {
@@ -186,14 +198,15 @@ fn first_unresponsive(sharers: &Sharers) -> Option<&NodeName> {
     Some(node)
 }
 
-/// Returns the binary in the file, if a node needs it or has seen it there before.
+/// Returns the binary that the file holds, if some node's history names it as `settled` or `followed`.
 fn known_content(file: Digest, sharers: &Sharers) -> Option<&Binary> {
     responding(sharers)
         .flat_map(|it| it.history.settled.iter().chain(&it.history.followed))
         .find(|binary| binary.digest == file)
 }
 
-/// Returns the binary that belongs in the file. Among equal versions, the current content stays.
+/// Returns the binary that belongs in the file: the highest version that a responding node needs. Among
+/// equal versions, it prefers the file's current content.
 pub fn highest(file: Digest, sharers: &Sharers) -> Option<&Binary> {
     responding(sharers)
         .filter_map(|it| it.history.settled.as_ref())
@@ -213,6 +226,7 @@ pub fn decide(
     let Some(current) = known_content(file, sharers) else {
         return report(Obstacle::OperatorsBinary);
     };
+    // A downgrade of the file must wait until no database can need its current, newer content.
     if is_below(&wanted.version, &current.version) {
         if may_need_current_content(file, sharers) {
             return Decision::Keep;
@@ -224,6 +238,7 @@ pub fn decide(
     } else if belongs_to_release_directory(sharers) {
         return Decision::Keep;
     }
+    // A node without a report may need another binary, so the file is not replaced without every report.
     if let Some(node) = first_unresponsive(sharers) {
         report(Obstacle::Unresponsive(node.clone()))
     } else if is_quarantined(wanted.digest) {
@@ -235,8 +250,8 @@ pub fn decide(
     }
 }
 
-/// Whether it is too early to put an older version in the file, because a node still runs its content, or
-/// that node's binary is unknown or changing.
+/// Whether it is too early to put an older version in the file: some node still runs the file's content, or
+/// some node's binary is unknown or about to change.
 fn may_need_current_content(file: Digest, sharers: &Sharers) -> bool {
     let is_unsettled = |it: &Sharer| {
         it.updating_to.is_some() || it.history.settled.is_none() || it.running == Some(file)
@@ -244,8 +259,9 @@ fn may_need_current_content(file: Digest, sharers: &Sharers) -> bool {
     first_unresponsive(sharers).is_some() || responding(sharers).any(is_unsettled)
 }
 
-/// Whether the file is part of one release's directory, and no node can start it directly. A newer binary
-/// would protect no node there, and would mislabel that release.
+/// Whether the file is part of one release's directory, and no node can start it directly. Putting a newer
+/// binary there would protect no node, and the directory would no longer hold the release that it is named
+/// for.
 fn belongs_to_release_directory(sharers: &Sharers) -> bool {
     let has = |access| responding(sharers).any(|it| it.access == access);
     has(Access::CoveredBehindLink) && !has(Access::Direct)

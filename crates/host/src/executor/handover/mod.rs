@@ -1,12 +1,18 @@
-//! Moves the primary role of a database that elects no leader itself, such as Valkey.
+//! Moves the primary role of a database that holds no elections, such as Valkey. In this file, *leader*
+//! means the database's primary, never the Raft leader of the daemons.
 //!
-//! Before such a leader stops, it must give its role to a replica (the *handover*). If `hand_back`
-//! is configured, it takes the role back after the plan (the *hand-back*). Each is a *transfer*: a
-//! request to the database that pauses writes until it completes or is aborted. A transfer that can
-//! be neither completed nor aborted is *stuck*, and the database must not be stopped then.
+//! Before the leader stops, it must give its role to a replica, its *successor*. That is the *handover*. If
+//! `hand_back` is configured, the former leader takes the role back after the plan (the *hand-back*).
 //!
-//! The node's `Standing` says whether it has a claim to the role: it is `Lent` between handover and
-//! hand-back, and `Displaced` if the hand-back has failed.
+//! Both are a *transfer*: a request to the database that pauses writes until it completes or is aborted. A
+//! transfer that can be neither completed nor aborted is *stuck*. The host does not stop the database then.
+//!
+//! The node's `Standing` records whether it has a *claim* to the role, whichever node leads at the moment:
+//!
+//! - `Leader`: the role belongs to this node.
+//! - `Follower`: the node has no claim, even if it leads as a successor during a plan.
+//! - `Lent`: the node has handed over, and takes the role back after the plan.
+//! - `Displaced`: the hand-back has failed.
 //!
 //! Each transfer is stored in a file before it is requested. If a cancelled plan or a daemon
 //! restart interrupts it, the next health sample starts a task that completes or aborts it.
@@ -35,14 +41,14 @@ use super::Executor;
 
 /// How long writes may be paused before a transfer is aborted.
 const ABORT_AFTER: Duration = Duration::from_secs(10);
-/// How long after a plan its former leader may take to become fit to lead.
+/// How long a former leader may take, after its plan, to become healthy and ready for the hand-back.
 const HAND_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The executor's handle on the `Tracker`.
 pub(super) struct Handovers {
     /// The lock allows one transfer at a time.
     tracker: Arc<Mutex<Tracker>>,
-    /// The tracker's state for health probes, which must not wait for the lock.
+    /// A copy of the tracker's state. Health probes read it, because they must not wait for the lock.
     report: watch::Receiver<Handover>,
     /// The latest background run of `Tracker::maintain`.
     task: std::sync::Mutex<Option<AbortOnDropHandle<()>>>,
@@ -55,8 +61,8 @@ struct Record {
     standing: Standing,
     /// A transfer that may have been requested, and is not known to have ended.
     transfer: Option<Transfer>,
-    /// Set from a handover until a leader is seen after the plan. If the successor fails meanwhile,
-    /// this database may have the only current data.
+    /// Set at a handover, and cleared once some node is seen to lead after the plan. If the successor fails
+    /// in that time, this database may have the only current data.
     is_former_leader: bool,
 }
 
@@ -64,18 +70,19 @@ struct Record {
 struct Tracker {
     path: PathBuf,
     record: Record,
-    /// The file's content. It differs from `record` after a failed write, which is repeated.
+    /// What the file holds. It differs from `record` after a failed write, so the next `save` writes again.
     saved: Record,
     /// Why the recorded transfer is stuck, if it is.
     stuck: Option<String>,
-    /// When a hand-back that is due, but not yet possible, is given up.
+    /// When to give up on a hand-back that is due but not yet possible.
     hand_back_deadline: Option<Instant>,
     /// When a plan was last active while this node was `Displaced`.
     displaced_in_plan: Option<Instant>,
     report: watch::Sender<Handover>,
 }
 
-/// The inputs of one operation.
+/// What a handover or a run of `Tracker::maintain` needs: the database's API, its peers, and the relevant
+/// part of the cluster state.
 struct Context<'a> {
     http: &'a Http,
     peers: Vec<Peer>,
@@ -112,7 +119,8 @@ pub(super) fn required_by(adapter: &Adapter) -> Option<&Http> {
 }
 
 impl Executor {
-    /// Moves the leadership away. Fails unless the database is then known not to lead any peer.
+    /// Gives the leadership to a peer if this database leads. Returns `Ok` only if it has no peers or is
+    /// known not to lead.
     pub(super) async fn hand_over(&self, http: &Http, time_limit: Duration) -> anyhow::Result<()> {
         let mut tracker = self.handovers.tracker.lock().await;
         let (peers, facts) = (self.link.peers(), self.link.handover_facts());
@@ -120,7 +128,7 @@ impl Executor {
         Box::pin(tracker.hand_over(&context, time_limit.min(ABORT_AFTER))).await
     }
 
-    /// Adds the state of the handover to `probe`.
+    /// Adds the node's standing and any stuck transfer to `probe`, if the database requires handovers.
     pub(super) fn with_handover(&self, mut probe: HealthProbe) -> HealthProbe {
         if let Some((http, replication)) =
             required_by(&self.adapter).zip(probe.replication.as_mut())
@@ -134,8 +142,8 @@ impl Executor {
         probe
     }
 
-    /// Starts `Tracker::maintain` in the background with this health sample, unless a transfer is
-    /// running.
+    /// Starts `Tracker::maintain` in the background with this health sample. Does nothing if the database
+    /// needs no handovers, or if a handover or an earlier run still holds the tracker's lock.
     pub(super) fn track_handover(&self, node: &NodeName, sample: &Sample) {
         let Some(replication) = sample
             .replication
@@ -164,6 +172,7 @@ impl Executor {
 }
 
 impl Tracker {
+    /// Loads the record at `path`. A missing or unreadable file yields the default record.
     fn load(path: PathBuf) -> Self {
         let read = || -> anyhow::Result<Record> {
             match files::read_if_present(&path)? {
@@ -201,22 +210,24 @@ impl Tracker {
         if peers.is_empty() {
             return Ok(());
         }
-        // The role can be trusted only after this, because during a transfer the leader already
-        // reports that it follows.
+        // Finish an interrupted transfer before reading the role. During a transfer, the leader already
+        // reports that it is a follower.
         self.finish_interrupted(context, time_limit).await?;
         let is_leader = match http.leads(None).await {
             Ok(is_leader) => is_leader,
-            // A broken follower must not block its own replacement.
+            // The database does not report its role, but a peer leads it. Treat it as a follower, so that a
+            // broken follower can still be restarted.
             Err(_) if http.is_led_by_peer(peers).await => false,
             Err(why) => return Err(why.context("its role is unknown")),
         };
         self.record.standing = self.record.standing.with_role(is_leader, facts);
+        // Record the claim before the role moves: a `Leader` becomes `Lent`.
         if http.hands_back() {
             self.record.standing = self.record.standing.at_drain(facts);
         }
         if !is_leader {
-            // A node that has handed over may have the only current data if its successor has
-            // failed since.
+            // If this node has handed over and its successor has failed since, this node may have the only
+            // current data. It must not be stopped then.
             if self.record.is_former_leader && !http.has_leading_peer(peers).await {
                 bail!("it has stepped down, but no other member is seen to lead");
             }
@@ -228,7 +239,7 @@ impl Tracker {
         self.record.is_former_leader = true;
         let deadline = Instant::now() + time_limit;
         let mut reasons = Vec::new();
-        // The database may reject a successor, such as the replica of a replica.
+        // Try each candidate in turn, because the database may reject one, such as a replica's replica.
         for transfer in transfers {
             match self.run_transfer(context, transfer, deadline).await {
                 Ok(()) => return Ok(()),
@@ -262,12 +273,12 @@ impl Tracker {
         } else {
             self.hand_back_deadline = None;
         }
-        // The next sample repeats a failed write.
+        // If this write fails, the run for the next health sample repeats it.
         let _ = self.save().await;
     }
 
-    /// Whether an operator has accepted the new leader: by turning `hand_back` off or, after a failed
-    /// hand-back, by deleting the record's file.
+    /// Whether an operator has given up this node's claim to the role. The operator does that by turning
+    /// `hand_back` off or, after a failed hand-back, by deleting the file at `self.path`.
     async fn is_claim_waived(&self, http: &Http) -> bool {
         match self.record.standing {
             Standing::Leader | Standing::Follower => false,
@@ -289,13 +300,14 @@ impl Tracker {
         } else if !facts.active_plans.is_empty() {
             self.displaced_in_plan = Some(Instant::now());
         }
-        // A displaced node may lead only because a recent plan made it the successor. Its role counts
-        // once the other node's time for a hand-back has passed.
+        // A `Displaced` node may lead only because another node has handed over to it in a recent plan.
+        // That other node may still take the role back, so ignore the role until its time to do so has
+        // passed.
         let is_role_final = self
             .displaced_in_plan
             .is_none_or(|at| at.elapsed() > HAND_BACK_TIMEOUT + ABORT_AFTER);
         let would_change = |is_leader| standing.with_role(is_leader, facts) != *standing;
-        // The sample may be older than the last transfer, so a change needs a new reading.
+        // The sample may be older than the last transfer, so ask the database again before any change.
         if is_role_final
             && observed.is_leader.is_some_and(would_change)
             && let Ok(is_leader) = http.leads(None).await
@@ -304,8 +316,11 @@ impl Tracker {
         }
     }
 
-    /// Takes the leadership back. If this node is not fit to lead yet, later calls check again until
-    /// `HAND_BACK_TIMEOUT`. Only one transfer is requested, because each can pause writes.
+    /// Takes the leadership back, and sets the standing to `Leader` or, after a failure, to `Displaced`.
+    ///
+    /// If the transfer cannot be requested yet, for example because the node is unhealthy, later calls
+    /// check again until `HAND_BACK_TIMEOUT`. A failed transfer is not repeated, because each one can pause
+    /// writes.
     async fn hand_back(&mut self, context: &Context<'_>, observed: &Observed) {
         let Context { http, peers, facts } = context;
         let deadline = *self
@@ -366,8 +381,8 @@ impl Tracker {
         }
     }
 
-    /// Completes or aborts a transfer that is still recorded, and fails if it is stuck. One that is
-    /// already known to be stuck is checked without waiting.
+    /// Completes or aborts the recorded transfer, if there is one, and fails if it is stuck. A transfer
+    /// that was stuck before is checked once, without waiting for `time_limit`.
     async fn finish_interrupted(
         &mut self,
         context: &Context<'_>,

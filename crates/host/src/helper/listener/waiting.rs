@@ -1,12 +1,16 @@
 //! Makes a client's request wait inside the listener until the restarted database can serve it.
 //!
-//! During a restart, the listener's firewall rules shut clients out (the *fence*), and most clients
-//! wait in their own kernel. A client that shares a peer's address, such as a proxy on the peer's
-//! host, is instead diverted to the listener with the peer's replicated writes. Its connection is
-//! already accepted, and a proxy does not repeat a write that it has sent, so the request is kept
-//! here. Its body stays in the kernel's buffers.
+//! The *listener* is the process that accepts the peers' replicated writes while the database restarts. Its
+//! firewall rules shut clients out (the *fence*), and most clients wait because their packets are dropped.
 //!
-//! Waiting writes form a line: each takes its *turn* (`Listener::turn`) in order of arrival.
+//! The rules cannot tell a peer from a client with the same address, such as a proxy on the peer's host, so
+//! they divert that client to the listener too. Rejecting its request would fail it, because a proxy does
+//! not repeat a write that it has sent. The request therefore waits here, with its body in the kernel's
+//! buffers.
+//!
+//! Waiting writes form a *line*, so that they reach the database in order of arrival. The write that holds
+//! the lock `Listener::turn` is first in line, and has the *turn*. The value in that lock is the last time
+//! at which the first write had to wait for the database. Reads wait too, but not in line.
 
 use std::io;
 use std::net::SocketAddr;
@@ -28,16 +32,19 @@ use super::Listener;
 
 /// The most requests that may wait at once.
 const REQUESTS_MAX: u64 = 1024;
-/// How long a write waits for a database that has crashed. No restart is known to make progress then.
+/// How long a request waits for a database that has crashed. It is shorter than the wait during a planned
+/// restart, because nothing shows that the database is coming back.
 const CRASH_WAIT: Duration = Duration::from_secs(10);
-/// The pause between two writes that have waited. Aegis replicates a statement after its response,
-/// and simultaneous ones in any order, so without a pause the peers could apply them out of order.
+/// The pause between two writes that have waited. Aegis replicates a statement only after it has responded,
+/// and replicates simultaneous statements in any order. Without a pause, the peers could reorder the
+/// writes.
 const WRITE_GAP: Duration = Duration::from_millis(5);
-/// How long a write keeps its turn while it waits for its response.
+/// How long a write that has been sent keeps the turn while it waits for the database's response.
 const TURN_MAX: Duration = Duration::from_millis(250);
-/// From this long after the wait has ended, a write keeps its turn only for `WRITE_GAP`, so that a
-/// long line of slow writes still clears.
+/// How long `TURN_MAX` applies once the database is back. After that, a write keeps the turn only for
+/// `WRITE_GAP`, so that a long line of slow writes still clears.
 const ORDER_MAX: Duration = Duration::from_secs(3);
+/// How often a waiting request checks whether the database is back.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The addresses of a client's connection, by which the kernel is asked whether it is still open.
@@ -47,8 +54,8 @@ pub(crate) struct Connection {
     pub remote: SocketAddr,
 }
 
-/// Raises this process's limit of open files, and returns a slot for each request that may wait. A
-/// request needs two files, and half of all files are left for the peers' writes.
+/// Raises this process's limit of open files, and returns a semaphore with a permit for each request that
+/// may wait. A request needs two open files, and half of the limit is reserved for the peers' writes.
 pub(crate) fn slots() -> Semaphore {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -57,8 +64,9 @@ pub(crate) fn slots() -> Semaphore {
     Semaphore::new((files / 4).min(REQUESTS_MAX) as usize)
 }
 
-/// Runs `send` once the database serves clients. Returns `None` without running it if the client has
-/// gone, its time is up or too many requests are waiting.
+/// Runs `send`, which forwards the request, once the database serves clients. Returns `None` without
+/// running it if the client has disconnected, the request has waited too long, or too many requests are
+/// waiting.
 pub(crate) async fn deliver<T>(
     listener: &Listener,
     connection: Connection,
@@ -67,6 +75,7 @@ pub(crate) async fn deliver<T>(
 ) -> Option<T> {
     let arrived = Instant::now();
     let mut send = pin!(send);
+    // Forward at once, unless that would overtake a waiting write or the database is not serving.
     let is_line_empty = listener.turn.try_lock().is_ok();
     if is_line_empty && let Some(token) = try_admit(listener).await {
         let _delays_fence = is_write.then_some(token);
@@ -83,7 +92,7 @@ pub(crate) async fn deliver<T>(
             _ if !connection.is_open() => return None,
             Some(token) => break token,
             None if may_wait(listener, arrived).await => sleep(CHECK_INTERVAL).await,
-            // The wait may be over because the fence has just ended, so try once more.
+            // `may_wait` can also be false because the fence has just ended, so try once more.
             None => break try_admit(listener).await?,
         }
         if let Some(last_waited_at) = &mut turn {
@@ -93,15 +102,16 @@ pub(crate) async fn deliver<T>(
     drop(slot);
 
     let _delays_fence = is_write.then_some(token);
-    // A write keeps its turn until its response, but only for a limited time.
+    // A write keeps the turn until its response arrives or `limit` has passed. It then continues without
+    // the turn.
     if let Some(last_waited_at) = turn {
         let limit = match last_waited_at.elapsed() < ORDER_MAX {
             true => TURN_MAX,
             false => WRITE_GAP,
         };
         if let Ok(response) = timeout(limit, &mut send).await {
-            // Writes that arrived after the wait get no gap, or steady traffic would never let the
-            // line empty.
+            // Pause only after a write that arrived while the database was unavailable. If later writes
+            // paused too, steady traffic would never let the line empty.
             if arrived < *last_waited_at {
                 sleep(WRITE_GAP).await;
             }
@@ -125,12 +135,12 @@ async fn await_turn(
     None
 }
 
-/// Repeats a client's health check until the database responds, or returns `None` once it may wait
-/// no longer. Aegis's own clients send one for each new connection, and a systemd unit may send one
-/// to complete its start.
+/// Repeats a client's health check until the database responds. Returns `None` if the check may wait no
+/// longer. Aegis's client libraries send a health check for each new connection, and a systemd unit may
+/// send one to complete its start.
 ///
-/// A health check writes nothing, so it passes the fence. The database can therefore close its port
-/// or exit with the check under way.
+/// A health check writes nothing, so it is forwarded even during the fence and is safe to repeat. It can
+/// fail midway, because the restart does not wait for it before stopping the database.
 pub(crate) async fn check_health(
     listener: &Listener,
     connection: Connection,
@@ -147,13 +157,13 @@ pub(crate) async fn check_health(
             return Some(response);
         }
     }
-    // The database may have started, and the fence ended, since.
+    // The wait may have ended because the database is back, so try once more.
     try_check(listener, &request).await
 }
 
 /// Sends the health check once. Returns `None` if the database does not respond.
 async fn try_check(listener: &Listener, request: &Request<Bytes>) -> Option<Response<Body>> {
-    // Unlike `send`, this times out if a firewall drops the connection.
+    // Test the port first. If a firewall drops the connection, this test times out, but `send` would hang.
     if !listener.upstream.is_listening().await {
         return None;
     }
@@ -168,18 +178,21 @@ async fn try_check(listener: &Listener, request: &Request<Bytes>) -> Option<Resp
 async fn may_wait(listener: &Listener, arrived: Instant) -> bool {
     let rules = &listener.state.lock().await.rules;
     let limit = match rules.mode() {
+        // Clients are shut out, and the firewall rules track the time limit of that wait.
         Mode::Closing | Mode::Fenced => return rules.makes_clients_wait(),
-        // A listener that has ended knows nothing of the next one's fence, so it keeps no request.
+        // This listener is exiting. It would not know about a fence that the next listener raises, so it
+        // must not keep a request to send later.
         Mode::Off => return false,
-        // No restart is in progress, so the database has crashed.
+        // The lease is released once no restart is in progress. The database is then down because it has
+        // crashed.
         _ if listener.lease.is_released() => CRASH_WAIT,
         _ => CLIENT_WAIT.as_duration(),
     };
     listener.settings.clients_wait && arrived.elapsed() < limit
 }
 
-/// Returns a token if clients are let in and the database's port is open. The next fence waits
-/// until the token is dropped.
+/// Returns a token if clients are let in and the database's port is open. The next fence waits until the
+/// token is dropped, so a write keeps it until the response. That write then cannot land behind the fence.
 async fn try_admit(listener: &Listener) -> Option<TaskTrackerToken> {
     let token = {
         let state = listener.state.lock().await;
@@ -194,8 +207,11 @@ impl Connection {
         tcp::is_established(self.local, self.remote)
     }
 
-    /// Returns a body that fails if its client has gone. If a body exceeds the kernel's buffers, the
-    /// client's close arrives only with its last part.
+    /// Wraps a request's body so that it fails if the client disconnects. The database then does not run a
+    /// request that its client has abandoned.
+    ///
+    /// The check before sending is not enough. If a body exceeds the kernel's buffers, the client's close
+    /// arrives only after the rest of the body, so each part is checked as it is forwarded.
     pub(crate) fn guard(self, body: Body) -> Body {
         if body.is_end_stream() {
             return body;

@@ -1,14 +1,16 @@
-//! Spaces out the repeats of one step, so that a step which stays due does not load the host.
+//! Limits how often one step of the run monitor repeats. The run monitor is the loop that checks the
+//! database between planned restarts. Without a pause, a step that keeps failing would run constantly and
+//! load the host.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// When a step may run again.
+/// Tracks when one step may run again. A step without a pause is due at once.
 #[derive(Debug, Default)]
 pub(super) struct Pace {
     not_before: Option<Instant>,
-    /// The last pause of `back_off`.
+    /// The length of the last pause that `back_off` chose, or zero if no backoff is in progress.
     backoff: Duration,
 }
 
@@ -22,20 +24,21 @@ impl Pace {
         self.not_before.filter(|_| !self.is_due())
     }
 
-    /// Pauses the step, and ends any backoff.
+    /// Delays the step by `pause` from now, and resets the backoff.
     pub(super) fn pause(&mut self, pause: Duration) {
         self.not_before = Some(Instant::now() + pause);
         self.backoff = Duration::ZERO;
     }
 
-    /// Pauses the step for twice as long as the last time, within these limits. Returns the pause.
+    /// Delays the step by twice the previous backoff, but at least `min` and at most `max`. Returns that
+    /// delay.
     pub(super) fn back_off(&mut self, min: Duration, max: Duration) -> Duration {
         self.backoff = (self.backoff * 2).clamp(min, max);
         self.not_before = Some(Instant::now() + self.backoff);
         self.backoff
     }
 
-    /// Lengthens the current pause to at least this.
+    /// Delays the step until at least `pause` from now. A longer existing delay stays.
     pub(super) fn extend_to(&mut self, pause: Duration) {
         self.not_before = self.not_before.max(Some(Instant::now() + pause));
     }

@@ -1,9 +1,12 @@
 //! Finds the edits that an operator has made to PM2's *ecosystem file*, the script that declares
 //! the database's arguments and variables.
 //!
-//! The root helper runs the script, and the result is an *evaluation*. An *edit* is the difference
-//! between the current evaluation and a stored one, the *baseline*. A difference from the settings
-//! that PM2 has is not enough, because the operator's shell may have given the script other values.
+//! The root helper runs the script, and the settings that result are an *evaluation*. An *edit* is the
+//! difference between the current evaluation and an earlier, stored one: the *baseline*. An edit is
+//! *pending* until PM2 has it.
+//!
+//! Comparing the evaluation only with PM2's settings would find false edits. The script can read
+//! environment variables, which may have had other values in the operator's shell when PM2 ran it.
 //!
 //! The file may have several `env_NAME` sections, of which `pm2 start --env NAME` selects one. PM2
 //! does not record which, so the host has to infer it.
@@ -24,8 +27,11 @@ use super::next::Source;
 use crate::helper::Job;
 use crate::protection::launcher::Helper;
 
-/// Compares the application's ecosystem file with its baseline. Returns both evaluations, the edit that
-/// a plan can apply, and notes about what it cannot. An error tells the operator why no edit is applied.
+/// Compares the app's ecosystem file with its baseline. `stored` is what PM2 has stored for the app.
+///
+/// Returns a `Source` with both evaluations, the edit that a plan can apply, and notes for the operator
+/// about the differences that no plan applies. An error is a note that explains why no edit can be applied
+/// at all.
 ///
 /// If no edit is pending, the current evaluation becomes the baseline.
 pub(super) async fn find_edit(
@@ -61,18 +67,23 @@ pub(super) async fn find_edit(
             FileEdit::default()
         }
     };
-    // This is the first evaluation, or the operator has applied every edit by hand.
+    // Nothing is pending, but the baseline is missing or outdated. Either this is the first evaluation, or
+    // the operator has applied every edit to PM2 by hand.
     if has_no_pending_edit(&found) && baseline.as_ref() != Some(&current) {
         set_baseline(helper, &current)
             .await
             .map_err(not_evaluated)?;
     }
 
+    // `Recreation` describes how an operator recreates the app in PM2, to apply the whole file by hand.
     let manual_steps = || Box::new(Recreation::new(stored, Some(&current), env));
     let mut notes = Vec::new();
+    // These keys were edited, but PM2's value did not come from the file as the host evaluates it. The
+    // operator's shell may supply the value, so the host does not trust the new one either.
     if !found.overridden.is_empty() {
         notes.push(Note::NotApplied(found.overridden, manual_steps()));
     }
+    // These keys were not edited, but have another value in PM2.
     if !found.differing.is_empty() {
         notes.push(Note::Differs(found.differing, manual_steps()));
     }
@@ -97,8 +108,9 @@ async fn evaluate(
     evaluated.map_err(|why| DataError::unavailable(why.to_string()))
 }
 
-/// Handles a file whose `--env` is uncertain. That is harmless if no choice has a pending edit.
-/// Otherwise the host could apply the wrong section, so it asks the operator to configure one.
+/// Fails if any `env_NAME` section has a pending edit. Called if the host cannot infer which section PM2
+/// uses. The host could then apply the wrong section, so the error asks the operator to configure the right
+/// one.
 fn require_no_edit_in_any_env(comparison: &Comparison) -> Result<(), Note> {
     let is_unedited = |env| has_no_pending_edit(&comparison.edit_in(env));
     if comparison.envs().into_iter().all(is_unedited) {
@@ -113,13 +125,13 @@ fn require_no_edit_in_any_env(comparison: &Comparison) -> Result<(), Note> {
     Err(Note::UncertainEnv(choices.collect()))
 }
 
-/// Whether PM2 lacks no edit of the file: neither one that a plan can apply, nor one that it cannot
-/// (`overridden`).
+/// Whether the file has no pending edit: neither one that a plan can apply (`edit`), nor one that the
+/// operator must apply by hand (`overridden`).
 fn has_no_pending_edit(found: &FileEdit) -> bool {
     found.edit.is_empty() && found.overridden.is_empty()
 }
 
-/// Stores the evaluation with which later ones are compared.
+/// Stores `evaluation` as the baseline.
 pub(super) async fn set_baseline(
     helper: &Helper,
     evaluation: &Evaluation,
@@ -141,7 +153,8 @@ impl StartSettings {
         }
         let pid = self.site.process.find_process().await.ok()??.pid;
         let running = run_blocking(move || Launch::from_pid(pid)).await?;
-        // `adopt` normally stores a baseline. Without one, `find_edit` records it as a side effect.
+        // The `adopt` command normally stores the first baseline, in the file `adopted`. If that file is
+        // missing, call `find_edit`, which records a baseline as a side effect.
         if let Declared::Pm2(stored) = self.site.process.declared(&running).await.ok()?
             && let Some(file) = &stored.ecosystem
             && !file.adopted.exists()

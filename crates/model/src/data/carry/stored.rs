@@ -1,8 +1,12 @@
-//! Converts a `Carry`, the record of the database's exported secrets, to and from its stored form.
+//! Converts a `Carry` to and from its stored form.
 //!
-//! In memory it is an enum, so that each state has only its own data. The file keeps the flat
-//! fields that earlier releases wrote, and every field has a default, so that their files still
-//! open.
+//! Aegis loses its secrets at a restart, so the host *exports* them to a file and *imports* them into the
+//! next process. The `Carry` records what the export holds, which process has the secrets, and what remains
+//! to be done after that process has exited (its `Debt`).
+//!
+//! In memory, a `Carry` is an enum, so that each state has only its own data. The stored form keeps the
+//! flat fields that earlier releases wrote. Every field has a default, so the files of those releases still
+//! load.
 
 use std::collections::BTreeSet;
 
@@ -11,27 +15,37 @@ use serde::{Deserialize, Serialize};
 use super::state::{Carry, Contents, Debt, Holder};
 use super::{Export, Run};
 
-/// `holder`, `is_import_due` and `may_have_lost` select the variant. `Contents` documents the rest.
+/// The stored form of a `Carry`. The fields `holder`, `is_import_due` and `may_have_lost` select the enum's
+/// variant. The other fields are those of `Contents`.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Stored {
     /// The database process that has the secrets.
     holder: Option<Holder>,
+    /// What the export file holds.
     export: Export,
+    /// The holder had more secrets than the export when it was last seen.
     is_export_partial: bool,
     /// The export must still be imported into a process.
     is_import_due: bool,
-    /// A process has exited with secrets that the export may lack. See `Debt::Inquiry`.
+    /// A process has exited with secrets that the export may lack. The host must still check whether the
+    /// next process has read them from the database's files.
     may_have_lost: bool,
+    /// The kinds of data whose loss has not been reported yet.
     lost: BTreeSet<String>,
+    /// The export was made while systemd stopped the holder, and has not been imported yet.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_from_stop: bool,
+    /// The database's version and settings keep its secrets in its files.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     keeps_secrets: bool,
+    /// The process into which an unfinished import has begun.
     #[serde(skip_serializing_if = "Option::is_none")]
     import_target: Option<Run>,
+    /// `may_have_lost` concerns only changes after a complete export, and there may have been none.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     doubts_only_recent_changes: bool,
+    /// Like `lost`, for the kinds of data that were exported and may lack only the changes since then.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     outdated: BTreeSet<String>,
 }

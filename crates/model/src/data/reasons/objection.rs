@@ -4,7 +4,9 @@
 //! A *model* is a kind of data, such as `sql`, and a *copy* is a saved state of the data directory.
 //! A *trial* runs binaries on a scratch copy, and the *rehearsal* is the set of trials before a
 //! restart. To *carry* secrets is to export them before a restart, which would lose them, and to
-//! import them afterwards.
+//! import them afterwards. A *conversion* exports a model in a form that the previous binary reads, for a
+//! rollback. `Consent` names the models that the operator must pass to `--accept-loss`, and prints as that
+//! advice.
 
 use std::collections::BTreeSet;
 
@@ -31,10 +33,11 @@ pub enum Objection {
         action: Action,
         losses: Vec<Loss>,
         consent: Consent,
-        /// The failed login that keeps the host from exporting the secrets.
+        /// Why the host cannot log in to export the secrets, if that is a cause of the loss.
         #[serde(default)]
         login: Option<DataError>,
-        /// Only the running process holds the records at stake, so its exit ends the refusal.
+        /// Only the running process holds the records at stake. Once it has exited, they are gone anyway,
+        /// and the refusal no longer applies.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_only_in_memory: bool,
     },
@@ -49,29 +52,33 @@ pub enum Objection {
         "the binary reports version {reported}, but the plan expects {expected}. Correct the version or the file"
     )]
     WrongVersion { reported: String, expected: String },
-    /// The secrets could not be imported after the restart. This refuses only an update and never a
-    /// rollback, so it is never stored.
+    /// The new binary refused the daemon's login in a trial, so the secrets could not be imported after the
+    /// restart. The host stores only the refusals of rollbacks, and this one applies only to an update.
     #[error(
         "in the rehearsal, the new binary refused the daemon's login, so the secrets could not be carried across the restart"
     )]
     RefusesLogin,
+    /// The rehearsal could not run on this host, which says nothing about the binary.
     #[error("the rehearsal cannot run: {}{}", .0, skip_advice(.0))]
     NotRehearsed(DataError),
-    /// The conversion of a model was interrupted.
+    /// The conversion of a model was interrupted. Another attempt may succeed, so no consent is asked for.
     #[error("cannot convert {model} for the previous binary: {why}")]
     NotConverted { model: String, why: DataError },
-    /// A restart must repeat a rollback's conversion, and its trial cannot run.
+    /// An earlier rollback has converted data, and this restart may have to convert it again. The trial
+    /// that would show this cannot run.
     #[error(
         "the data may need converting again, but the rehearsal cannot run: {why}. Correct that and try again, which loses nothing. {consent} --skip-rehearsal"
     )]
     ConversionNotRehearsed { why: DataError, consent: Consent },
+    /// The operator has named a copy that does not exist.
     #[error("this host has no copy {0}; `aegis-updates node copies NODE` lists its copies")]
     NoSuchCopy(CopyId),
-    /// `--restore-copy` names none of the `restorable` models. There are none if the database cannot
-    /// count its data.
+    /// `--restore-copy` restores the models that `--accept-loss` names, and that option names none of the
+    /// `restorable` ones. `restorable` is empty if the database cannot count its data.
     #[error("{}", describe_restorable(.restorable))]
     NothingToRestore { restorable: BTreeSet<String> },
-    /// `--restore-copy` names a model that the database does not have.
+    /// The `--accept-loss` option of a `--restore-copy` command names a model that the database does not
+    /// have.
     #[error(
         "--accept-loss {model}: there is no such model. Choose from: {}",
         join(.restorable, ", ")
@@ -80,7 +87,7 @@ pub enum Objection {
         model: String,
         restorable: BTreeSet<String>,
     },
-    /// The binary cannot read these parts of the copy that an operator chose.
+    /// The installed binary cannot read all of the copy that an operator chose. `losses` is what it misses.
     #[error(
         "the installed binary cannot read all of copy {copy} ({}). First roll the release that wrote it",
         join(.losses, "; ")
@@ -92,7 +99,7 @@ pub enum Objection {
     /// The restarted database could not be counted.
     #[error("the data is not verified after the restart: {0}")]
     NotVerified(DataError),
-    /// The files could not be copied or restored, or the host's records could not be read.
+    /// The files could not be copied or restored, or the data checks could not read their own stored state.
     #[error("{}", describe_failure(.0))]
     Failed(DataError),
 }
@@ -104,11 +111,11 @@ pub enum Action {
     /// The restart of a database that has no data directory.
     RestartInMemory,
     Rollback,
-    /// An update to a release that does not read stored records.
+    /// An update to a release that cannot read some of the stored records.
     BadRelease,
-    /// The stop that an operator makes during a drain.
+    /// An operator's stop of the database while the node is drained.
     Stop,
-    /// That stop, for a database that has no data directory.
+    /// Like `Stop`, for a database that has no data directory.
     StopInMemory,
 }
 
@@ -117,7 +124,8 @@ impl Objection {
     /// form from which the cluster can build a command. Returns `None` if no option helps.
     pub fn required_options(&self) -> Option<NodeFinding> {
         let (models, skips_rehearsal) = match self {
-            // The advice is not to roll this release, so a command that proceeds would mislead.
+            // The message advises against rolling this release, so do not offer a command that rolls it
+            // anyway.
             Self::WouldLose {
                 action: Action::BadRelease,
                 ..
@@ -126,7 +134,10 @@ impl Objection {
                 (consent.models.clone(), false)
             }
             Self::ConversionNotRehearsed { consent, .. } => (consent.models.clone(), true),
+            // Skipping the rehearsal does not help on a full disk, because the restart needs room for a
+            // copy too.
             Self::NotRehearsed(why) if !why.is_disk_full() => (BTreeSet::new(), true),
+            // `Blind`: the running binary finds none of the model's records in a copy of its own files.
             Self::Failed(DataError::Blind { model }) => (BTreeSet::from([model.clone()]), false),
             _ => return None,
         };
@@ -146,11 +157,13 @@ impl From<DataError> for Objection {
     }
 }
 
+/// Returns `Objection::DoesNotStart` with this detail.
 pub fn does_not_start(detail: &str) -> Objection {
     let detail = detail.to_owned();
     Objection::DoesNotStart { detail }
 }
 
+/// Returns the opening of a refusal that a failed login has caused, or an empty string for any other.
 fn login_advice(login: &Option<DataError>) -> String {
     match login {
         Some(why) => {
@@ -160,7 +173,8 @@ fn login_advice(login: &Option<DataError>) -> String {
     }
 }
 
-/// Words `Objection::WouldLose`: what would be lost, how to avoid that, and how to proceed anyway.
+/// Builds the message of `Objection::WouldLose`: what would be lost, how to avoid that, and how to proceed
+/// anyway.
 fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> String {
     let advice = match action {
         _ if losses.iter().any(Loss::is_unsaved) => UNSAVED_ADVICE,
@@ -182,6 +196,7 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
             );
         }
     };
+    // The stop is not an aegis-updates command, so `--accept-loss` must be added to the drain command.
     let command = match action {
         Action::Stop | Action::StopInMemory => " to the drain",
         _ => "",
@@ -190,7 +205,7 @@ fn describe_refusal(action: &Action, losses: &[Loss], consent: &Consent) -> Stri
 }
 
 fn skip_advice(why: &DataError) -> &'static str {
-    // Without space for a rehearsal, there is none for the copy either.
+    // Do not suggest `--skip-rehearsal` on a full disk, because the restart needs room for a copy too.
     if why.is_disk_full() { "" } else { SKIP_ADVICE }
 }
 

@@ -3,6 +3,13 @@
 //! The host copies a node's files before each start, and labels the copy with the binary that wrote
 //! them. A rollback to that binary restores from it. A copy also holds records that users have since
 //! erased, so it is kept only while it has a use.
+//!
+//! A copy's `CopyKind` is the reason for which it was made:
+//!
+//! - `BeforeUpdate`: the normal copy before an update or a restart. A rollback restores single kinds of
+//!   data from it.
+//! - `WholeDirectory`: the copy of `roll --back-up-data`. A rollback restores all of it.
+//! - `Replaced`: the files as they were just before a restore overwrote them.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +19,7 @@ use aegis_updates_model::data::{CopyId, CopyInfo, CopyKind, Retained};
 /// How many previous binaries keep their copies. Two consecutive updates can then both be rolled back.
 const BINARIES_KEPT: usize = 2;
 
-/// Determines the binaries to which a node can still roll back.
+/// The facts that determine to which binaries a node can still roll back.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reachable {
     pub running: Digest,
@@ -25,11 +32,13 @@ pub(crate) struct Reachable {
 /// Returns the copies to delete, newest first. Call it only once the node's data has passed the checks
 /// after its restart, because the restart needs its copies until then. These copies stay:
 ///
-/// - Every copy in `retained`, which may hold records that the node lacks.
+/// - Every copy in `retained`. The host has set those aside, because they may hold records that the node
+///   lacks.
 /// - The newest `Replaced` copy, with which an operator can undo the last restore.
-/// - The newest copy from before a restart of the running binary.
-/// - For the rollback target and the two latest binaries other than the running one, the newest
-///   `--back-up-data` copy and the newest other copy. An irreversible update leaves none of these.
+/// - The newest `BeforeUpdate` copy that the running binary wrote.
+/// - Up to two copies for the rollback target, and for each of the `BINARIES_KEPT` latest binaries other
+///   than the running one: its newest `WholeDirectory` copy, and its newest copy of another kind. After an
+///   irreversible update, none of these stay.
 pub(crate) fn unusable(
     copies: &[CopyInfo],
     reachable: Reachable,
@@ -41,8 +50,8 @@ pub(crate) fn unusable(
     let newest_of_running = copies
         .iter()
         .find(|copy| copy.kind == CopyKind::BeforeUpdate && copy.binary == Some(reachable.running));
-    // The copies that are kept for a rollback so far: the binary of each, and whether it is a
-    // `--back-up-data` copy.
+    // One entry for each copy that is kept for a rollback so far: the binary that wrote it, and whether it
+    // is a `WholeDirectory` copy.
     let mut kept: BTreeSet<(Digest, bool)> = BTreeSet::new();
     let mut unusable = Vec::new();
     for copy in &copies {
@@ -53,11 +62,11 @@ pub(crate) fn unusable(
                 let is_wanted = kept_binaries.len() < BINARIES_KEPT
                     || kept_binaries.contains(&binary)
                     || reachable.rollback_target == Some(binary);
-                // `insert` returns false if a newer copy already serves the same kind of rollback.
+                // `insert` returns false if a newer copy with the same entry is already kept.
                 is_wanted && kept.insert((binary, kind == CopyKind::WholeDirectory))
             }
-            // No rollback leads to the running binary, past an irreversible update, or to an unknown
-            // binary. Only `restart --restore-copy` can use such a copy.
+            // No rollback can use this copy: the running binary wrote it, the update was irreversible, or
+            // its binary is unknown. Keep only the running binary's newest, for `restart --restore-copy`.
             _ => newest_of_running.is_some_and(|newest| newest.id == copy.id),
         };
         if !is_usable && !retained.contains_key(&copy.id) {

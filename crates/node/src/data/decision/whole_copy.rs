@@ -1,11 +1,13 @@
-//! Proposes the rollback of an update that was made with `roll --back-up-data`.
+//! Works out what is lost by rolling back an update that was made with `roll --back-up-data`. The result is
+//! a `Proposal`: the restore to make before the start, and the losses that it causes.
 //!
 //! That update copied the whole data directory, and its rollback restores every file. All changes
 //! since the copy are therefore lost. The caller refuses the proposal unless the operator has accepted
 //! the loss in each changed *model* (kind of data). An automatic rollback accepts no loss.
 //!
-//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
-//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+//! This is part of the data decision, which performs no I/O. An `ask_` call returns a fact that the host
+//! has gathered. If the fact is missing, the call returns the error `Stop::Ask`. The host then gathers the
+//! fact, and runs the whole decision again.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +20,13 @@ use crate::data::evidence::{Facts, Live, Stop};
 /// Proposes to restore `copy`, with a loss for each model that may have changed since.
 pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     let mut models = facts.ask_what_changed_since(copy)?;
-    // An automatic rollback (`recovery`) is decided again once the database has stopped and saved, so
-    // it need not assume the worst.
+    // The database may change more files as it stops, so count those models as changed too. An automatic
+    // rollback (`recovery`) skips this, because it is decided again after the stop, when the real changes
+    // are known.
     if !facts.task.policy.recovery {
         models.extend(saved_at_stop(facts));
     }
+    // Only files were compared, so each loss names a model without a number of records.
     let losses = uncounted_changes(&models);
     let start = Start::on_whole_copy(copy);
     Ok(Proposal { losses, start })
@@ -32,9 +36,12 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
 /// consent must cover them before the drain. Otherwise the rollback could be refused later, when the
 /// database is already down.
 fn saved_at_stop(facts: &Facts) -> BTreeSet<String> {
-    // `OTHER_FILES` stands for all files of unknown models, and for the models `in_other_files`.
+    // Start with the models whose files are known (`restorable`). The name `OTHER_FILES`, added below,
+    // covers all remaining files, and also covers the models in `in_other_files`.
     let mut models = &facts.layout.restorable - &facts.layout.in_other_files;
     match &facts.live {
+        // A stopped database saves nothing more, and an empty model has nothing to save. Without a count,
+        // any model may have records.
         Live::Stopped => return BTreeSet::new(),
         Live::Counted(live) => models.retain(|model| live.has_records(model)),
         Live::Uncounted { .. } => {}

@@ -2,15 +2,18 @@
 //!
 //! Aegis forgets the secrets in its vault, and the settings of its shield (its request filter),
 //! when it restarts. The host *exports* them to a file before the stop, and *imports* them into the
-//! next process. Here, *memory* means that data.
+//! next process. Here, *memory* means those secrets and settings.
 //!
-//! - The *holder* is the process that has the secrets. The *carry* is the stored record of the
-//!   holder, the export, and any import that is due.
-//! - `MemoryState` has the running process, and the time at which the vault's files were last
-//!   written. That time shows without a login whether a process has stored secrets.
+//! - The *holder* is the process that has the secrets. The *carry* is the stored record of the holder, the
+//!   export, and any import that is due.
+//! - The carry is *in doubt* if a holder has exited with secrets that the export may lack.
+//! - Aegis writes the vault to files, but only some versions and settings read it back. `MemoryState` has
+//!   the running process and the last write time of those files. The process is *in use* if it has written
+//!   them since its start, which shows without a login that it has stored secrets.
 //! - A *fence* identifies a period in which clients were shut out, so that none could write.
 //! - A *rehearsal* checks a restart in advance, while the node still serves.
 //! - A *sealed* vault returns no secret until an operator enters its passphrase.
+//! - A *finding* is a note for the operator, and `self.records` is the stored state of the data checks.
 
 use std::collections::BTreeSet;
 
@@ -44,11 +47,12 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Some(memory))
     }
 
-    /// Exports the running process's memory, and sets `Facts::left_by_export` to what the export
-    /// lacks.
+    /// Exports the running process's memory, and sets `Facts::left_by_export` to the records that the
+    /// export leaves out. The later decision refuses the restart unless the operator has accepted their
+    /// loss.
     ///
-    /// A rehearsal writes no export, and its finding states what will be carried. Otherwise there
-    /// is a finding only if the settings could not be exported.
+    /// A rehearsal only probes what could be exported, and returns a finding that states what will be
+    /// carried. A real export returns a finding only if the settings could not be exported.
     pub(super) async fn export_memory(
         &mut self,
         mut facts: Facts,
@@ -70,17 +74,19 @@ impl<H: DataHost> Step<'_, H> {
         match &mut facts.live {
             Live::Stopped => return Ok((None, facts)),
             Live::Uncounted { why, .. } if why.is_login() => {
-                // The rehearsal has reported a missing login, but a password can change after it.
+                // No export is possible without a login. The rehearsal has already reported a login problem
+                // that existed then, so report only a refusal after it, as when the password has changed.
                 let is_refused = *why == DataError::LoginRefused && !is_rehearsal;
                 let finding = is_refused.then(|| Finding::SettingsNotExported(why.clone()));
                 return Ok((finding, facts));
             }
-            // The database cannot be counted, but an earlier export still has every secret.
+            // The database cannot be counted, but an earlier export still has every secret. Clear `in_use`,
+            // the list of what the restart may lose.
             Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
                 in_use.clear();
                 return Ok((None, facts));
             }
-            // An export would only wait for another timeout.
+            // The count has just timed out, so an export would only time out too.
             Live::Uncounted { .. } if is_hung => return Ok((None, facts)),
             Live::Counted(_) | Live::Uncounted { .. } => {}
         }
@@ -91,8 +97,8 @@ impl<H: DataHost> Step<'_, H> {
         };
         let finding = match self.host.export(mode).await {
             Ok(mut exported) => {
-                // If the files have secrets and no export is waiting to restore them, a sealed
-                // vault may be hiding them.
+                // The vault's files have been written, and no export with secrets awaits its import. A
+                // sealed vault may then be hiding secrets that this export could not read.
                 let is_exported = carry.is_import_due() && carry.export().secrets > 0;
                 if memory.written_unix_ms.is_some() && !is_exported {
                     exported.left.extend(hidden_by_seal(&facts));
@@ -107,10 +113,11 @@ impl<H: DataHost> Step<'_, H> {
                     _ => exported.settings_refusal.map(Finding::SettingsNotExported),
                 }
             }
-            // The database has just responded to a count, so another attempt may succeed.
+            // The export was interrupted, but the database has just responded to a count. Return the error,
+            // so that the step is retried.
             Err(why) if why.is_interruption() && facts.counted().is_some() => return Err(why),
-            // `left_by_export` stays `None`, so the decision requires consent to lose all secrets.
-            // Losing the settings needs no consent, so it is only reported.
+            // After the failures below, `left_by_export` stays `None`, so the restart needs the operator's
+            // consent to lose all secrets. Losing the settings needs no consent, so it is only reported.
             Err(why @ DataError::BadResponse { .. }) if mode != ExportMode::Probe => {
                 Some(Finding::SettingsNotExported(why))
             }
@@ -119,8 +126,8 @@ impl<H: DataHost> Step<'_, H> {
         Ok((finding, facts))
     }
 
-    /// Gives the running process what its predecessor held, and records what is gone. The caller stores
-    /// the records.
+    /// Imports the export into the running process if that is due, and records the loss of any secrets that
+    /// the previous process took with it. The caller stores `self.records`.
     pub(super) async fn import(&mut self, binary: Digest) -> Result<(), DataError> {
         let fence = self.host.fence();
         let Some(memory) = self.note_exit().await? else {
@@ -132,12 +139,13 @@ impl<H: DataHost> Step<'_, H> {
         if self.records.carry().is_import_due() {
             self.import_export(memory, fence).await
         } else {
+            // Nothing is left to import, so the running process simply becomes the holder.
             Ok(self.records.carry_mut().resume(memory, fence)?)
         }
     }
 
-    /// Imports the export into the running process, and makes that process the holder. `before` and
-    /// `fence` are from before the import.
+    /// Imports the export into the running process, and makes that process the holder. `before` and `fence`
+    /// must have been read before the import.
     async fn import_export(
         &mut self,
         before: MemoryState,
@@ -145,11 +153,11 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), DataError> {
         let waiting = self.records.carry().clone();
         self.records.carry_mut().begin_import(before);
-        // Store the carry first. The import rewrites the vault's files, whose time is the only
+        // Store the carry first. The import rewrites the vault's files, and their write time is the only
         // other evidence of what the previous process held.
         match self.store().await {
-            // A full disk must not prevent the import. If the carry was stored already as it was
-            // before `begin_import`, storing it again writes nothing and succeeds.
+            // A full disk must not prevent the import, so return to the carry from before `begin_import`.
+            // If that version is already on disk, `store` writes nothing and succeeds.
             Err(why) if why.is_disk_full() => {
                 *self.records.carry_mut() = waiting.clone();
                 self.store().await?;
@@ -171,6 +179,8 @@ impl<H: DataHost> Step<'_, H> {
             self.records
                 .add_finding(Finding::Forgotten(vec![SETTINGS.to_owned()]));
         }
+        // Fewer secrets than were exported means that the export file was damaged. If clients could write
+        // before the import, the process may also hold secrets that the export lacks.
         let imported = Imported {
             lost: match written.secrets < export.secrets {
                 true => self.host.layout().in_memory,
@@ -178,8 +188,8 @@ impl<H: DataHost> Step<'_, H> {
             },
             follows_client_writes: before.is_in_use() && fence.is_none(),
         };
-        // Keep the process that got the import, so that its exit is noticed even if it has just
-        // happened.
+        // Record the process that got the import, even if it has just exited. The next step then notices
+        // that exit.
         let after = MemoryState {
             run: before.run,
             ..self.host.memory().await.unwrap_or(before)
@@ -194,27 +204,31 @@ impl<H: DataHost> Step<'_, H> {
     async fn has_imported_nothing(&mut self, why: &DataError, before: MemoryState) -> bool {
         match why {
             DataError::ExportKeyLost { .. } => true,
-            // The password can change in the middle of an import.
+            // A login can also fail in the middle of an import, so check that the vault's files are
+            // unchanged.
             _ if why.is_login() => self.host.memory().await.is_ok_and(|it| it == before),
+            // A sealed vault accepts no secret. After any other error, some secrets may have been written.
             _ => *why == DataError::sealed(),
         }
     }
 
-    /// Decides whether the secrets that an exited holder may have had beyond the export are lost.
-    /// They are kept only if the running process has read them from the files.
+    /// Resolves a carry that is in doubt: the previous holder may have had secrets that the export lacks.
+    /// They count as kept only if the running process has read them from the vault's files, and as lost
+    /// otherwise.
     async fn settle_loss(&mut self, binary: Digest, memory: MemoryState) -> Result<(), DataError> {
         let has_secrets = match self.host.has_secrets().await {
             Err(why) if why.is_interruption() || why == DataError::sealed() => return Err(why),
             answer => answer.ok(),
         };
+        // The kinds of in-memory data that `binary` kept across a start in its rehearsal, if it had one.
         let survivors = self.records.survivors(binary);
         let is_kept = match has_secrets {
-            // It has secrets and has written none, so it read them from the files. The files' time
-            // is read again, because a client may have written since `memory` was read.
+            // The process has secrets and has written none, so it read them from the files. The files'
+            // write time is read again, because a client may have written since `memory` was read.
             Some(true) if !memory.is_in_use() && !self.host.memory().await?.is_in_use() => true,
             Some(false) => false,
-            // The response proves nothing. Rely on this binary's rehearsal, or else on whether the
-            // database's version and settings keep secrets.
+            // The query failed, or a client may have stored the secrets that it found. Rely on the
+            // rehearsal or, without one, on whether the database's version and settings keep secrets.
             Some(true) | None => survivors.map_or(self.records.carry().keeps_secrets(), |models| {
                 !models.is_empty()
             }),
@@ -229,11 +243,12 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns the possible loss of a sealed vault's stored secrets, if the task changes the binary.
+/// Returns the possible loss of a sealed vault's stored secrets, if the task starts another binary than the
+/// one that wrote the files (`facts.writer`).
 ///
-/// A vault that has started sealed reports no secrets, so no count protects them, and an older
-/// binary may replace it with an empty one. The automatic rollback of an unverified binary is
-/// exempt.
+/// A vault that has started sealed reports no secrets, so no count would reveal their loss, and an older
+/// binary may replace the vault with an empty one. The automatic rollback (`recovery`) of a binary that has
+/// not passed its data checks is exempt.
 fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
     let (task, live) = (&facts.task, facts.counted()?);
     let model = live.sealed.iter().find(|model| !live.has_records(model))?;
@@ -244,12 +259,14 @@ fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
 }
 
 impl<H: DataHost> Check<'_, H> {
-    /// Removes a sealed vault from the verdict's losses, so that the node can serve. The loss stays
-    /// if the update can be rolled back, unless the previous binary also starts with a sealed
-    /// vault.
+    /// Lets a restarted node serve although its vault is sealed, by removing the vault from the losses in
+    /// `verdict`, the result of the comparison after the restart.
     ///
-    /// An operator can unseal a vault only once clients are let in. The import stays due, so the
-    /// export is kept until the vault has been seen to hold every secret.
+    /// If the update can be rolled back, the release may be what sealed the vault. The loss is then removed
+    /// only if the previous binary, run on a copy of its own files, also starts with a sealed vault.
+    ///
+    /// The node must be allowed to serve because an operator can unseal a vault only once clients are let
+    /// in. The import stays due, so the export is kept until the vault has been seen to hold every secret.
     pub(super) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), DataError> {
         let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == DataError::sealed());
         let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
@@ -288,9 +305,9 @@ pub async fn postpone_import(host: &mut impl DataHost) -> Result<(), DataError> 
     Ok(())
 }
 
-/// Brings the carry up to date outside a planned restart: notes the holder's exit, imports into its
-/// successor, and then deletes the export unless the caller `needs_export`. `next_carry_step` decides
-/// when that is due.
+/// Brings the carry up to date outside a planned restart. It notes the holder's exit and imports the export
+/// into the next process. Once no import is due, it deletes the export, unless `needs_export` is set. The
+/// caller learns from `next_carry_step` when to call this.
 pub async fn catch_up(host: &mut impl DataHost, needs_export: bool) -> Result<(), DataError> {
     let mut step = Step::load(host).await?;
     if step.records.carry_between_restarts().is_none() {

@@ -1,8 +1,9 @@
 //! Counts a restarted database, and compares it with what it should hold. The `verify` step calls
 //! `Check::compare` before the node returns to rotation.
 //!
-//! This file holds the order of the steps. `expected` works out what the database should hold, `trials`
-//! counts saved files, and `decision::verification` judges each difference.
+//! This file holds the order of the steps. `expected` works out what the database should hold, and `trials`
+//! counts saved files. `judge` turns the differences into a `Verdict`: the losses that keep the node out of
+//! rotation, and the findings (notes) for the operator.
 //!
 //! | Term | Meaning |
 //! |---|---|
@@ -22,21 +23,21 @@ use super::host::{DataHost, Sampling};
 use crate::data::decision::{Verdict, judge};
 use crate::data::records::{Records, Restart};
 
-/// The checks of the `binary` that runs after a restart.
+/// The context for checking the data of `binary`, which runs after a restart.
 pub(super) struct Check<'a, H> {
     pub host: &'a mut H,
     pub records: &'a mut Records,
-    /// The restart as `verify` found it.
+    /// The stored record of the restart, as it was when `verify` began.
     pub restart: &'a Restart,
     pub binary: Digest,
 }
 
-/// What the origin held, and the fence at that time.
+/// The origin's reading, and the fence under which it was taken, if there was one.
 type Counted = (Reading, Option<Fence>);
 
 impl<H: DataHost> Check<'_, H> {
-    /// Returns the verdict, and what the database holds if that could be counted. An error leaves the data
-    /// unverified, and the caller tries again.
+    /// Returns the verdict, and the restarted database's reading if it could be counted. An error leaves
+    /// the data unverified, and the caller tries again.
     pub(crate) async fn compare(&mut self) -> Result<(Verdict, Option<Reading>), DataError> {
         // The restore of a `--back-up-data` copy has discarded the origin's data on purpose.
         if self.restart.restores_backup() {
@@ -51,8 +52,10 @@ impl<H: DataHost> Check<'_, H> {
                 Some(reading) => reading,
                 None => return Ok((not_compared(why), None)),
             },
-            // Neither binary was counted. The origin may only have been down or slow before its stop, so
-            // its copy must show whether the update has lost the ability to count.
+            // This binary has no API for counting, and the origin has no reading. The origin may only have
+            // been down or slow before its stop. After an update, count the origin's copy in a trial: if
+            // that works, the new release has lost the ability to count, and is treated as holding no
+            // records.
             Err(why @ DataError::NotCountable) if before.is_none() => {
                 if self.restart.is_update(self.binary) {
                     before = self.read_origin().await?;
@@ -62,7 +65,7 @@ impl<H: DataHost> Check<'_, H> {
                 }
                 Reading::default()
             }
-            // The origin was counted, and this binary has none of its models.
+            // The origin could be counted and this binary cannot, so it is treated as holding no records.
             Err(DataError::NotCountable) => Reading::default(),
             Err(why) => return Err(why),
         };
@@ -73,26 +76,33 @@ impl<H: DataHost> Check<'_, H> {
         self.require_same_process().await?;
 
         let mut expected = self.expected(before.as_ref(), is_live_count);
+        // The models whose loss does not fail the node, because it was accepted or no rollback could undo
+        // it.
         let tolerance = self.tolerance(before.as_ref());
         let mut verdict = judge(&expected, &actual, &tolerance);
-        // Before a loss is reported, a slower count finds out whether clients are still changing the model.
+        // Before reporting a loss, count again more slowly. That count finds out whether clients are still
+        // changing the model, which would explain the difference.
         if is_live_count && verdict.findings.iter().any(Finding::is_lost) {
             actual = self.host.count(Sampling::Settled).await?;
             verdict = judge(&expected, &actual, &tolerance);
         }
-        // A lower count fails the node only if a rollback would recover the records.
+        // A lower count fails the node only if a rollback would recover the records. `add_controls` runs
+        // trials on the saved copies to find out what a rollback would recover, and adds that to
+        // `expected`.
         self.add_controls(&actual, &mut expected, &verdict).await?;
         Ok((judge(&expected, &actual, &tolerance), Some(actual)))
     }
 
-    /// Counts the live files in a trial, which brings its own login, because the daemon cannot log in to
-    /// the database. Returns `None` if there is no trial, and the node may serve without a comparison.
+    /// Counts a scratch copy of the live files in a trial, because the daemon cannot log in to the
+    /// database. A trial has its own login. Returns `None` if no trial can run and the node may serve
+    /// without a comparison.
     async fn count_without_login(&mut self, why: &DataError) -> Result<Option<Reading>, DataError> {
         if *why == DataError::LoginRefused && self.release_broke_login() {
             return Err(why.clone());
         }
         let reading = self.read(Files::Live, self.binary).await?;
-        // Another binary that replaces a counted one must not escape the comparison.
+        // If the origin was counted and the binary has changed, the node may not serve without a
+        // comparison.
         let origin = self.restart.origin();
         let must_compare = origin.reading.is_some() && self.binary != origin.binary;
         if reading.is_none() && must_compare {
@@ -101,9 +111,9 @@ impl<H: DataHost> Check<'_, H> {
         Ok(reading)
     }
 
-    /// Whether the new release is to blame for a refused login: it worked before the stop, and clients have
-    /// been shut out since, so none can have changed the password. This applies only to an update that can
-    /// still be rolled back.
+    /// Whether the new release is to blame for a refused login. That is so if the login worked before the
+    /// stop and the same fence has lasted since, so that no client can have changed the password. This
+    /// applies only to an update that can still be rolled back.
     fn release_broke_login(&mut self) -> bool {
         let origin = self.restart.origin();
         let Some((_, fence_at_count)) = &origin.reading else {
@@ -114,8 +124,8 @@ impl<H: DataHost> Check<'_, H> {
             && is_same_hold(fence_at_count.as_ref(), self.host.fence().as_ref())
     }
 
-    /// Fails if the process that got the carry's import no longer runs. The count may then come from its
-    /// successor, which lacks the imported data, and would show a false loss.
+    /// Fails if the process into which the carry was imported (its *holder*) no longer runs. The count may
+    /// then come from a later process, which lacks the imported data and would show a false loss.
     async fn require_same_process(&mut self) -> Result<(), DataError> {
         if let Some(holder) = self.records.carry().holder()
             && !self.records.carry().export().is_empty()

@@ -1,10 +1,12 @@
 //! Checks, before a database is stopped, whether the host can protect its data during the restart.
 //!
 //! The restart is refused if the disk has no room for copies of the data directory, or if the host cannot
-//! store the writes that peers replicate while the database is down. Lesser gaps become `remarks`.
+//! store the writes that peers replicate while the database is down. Lesser gaps do not refuse it, and
+//! `remarks` reports them as findings, which are notes for the operator.
 //!
 //! The *target* is the binary to start, and the *writer* is the one that wrote the current files. A
-//! *model* is a kind of data, such as `sql`. The operator accepts a loss in one with `--accept-loss`.
+//! *model* is a kind of data, such as `sql`. The operator accepts a loss in one with `--accept-loss`, which
+//! is called *consent*. `Facts::targets_copy` returns the newest copy of the files that the target wrote.
 
 use aegis_updates_model::data::{
     Consent, CopyKind, DataError, Files, Finding, LossCause, LostData, Objection, Reading, Storage,
@@ -31,15 +33,16 @@ impl<H: DataHost> Step<'_, H> {
         Ok(self.check_room(copies, source).await?)
     }
 
-    /// Decides whether the restart may proceed although the host cannot store replicated writes, for the
-    /// reason `why`. Returns the note for the operator if it may.
+    /// Decides whether the restart may proceed although the host cannot store replicated writes. `why` is
+    /// the reason that it cannot. Returns the findings for the operator if the restart may proceed.
     pub(crate) fn without_write_store(
         &self,
         facts: &Facts,
         why: DataError,
     ) -> Result<Vec<Finding>, Objection> {
         let policy = &facts.task.policy;
-        // An automatic rollback (`recovery`) has no consent of its own, and inherits this from its update.
+        // No operator can give consent to an automatic rollback (`recovery`). It may miss writes if the
+        // update that it undoes was allowed to.
         let is_inherited = policy.recovery && self.records.may_miss_writes();
         let consent = match Consent::check_model(policy, REPLICATED_WRITES) {
             Err(missing_consent) if !is_inherited => missing_consent,
@@ -65,12 +68,14 @@ fn copies_needed(facts: &Facts) -> Option<u64> {
         // This rollback restores a `--back-up-data` copy, and always saves the files that it replaces.
         Some(1)
     } else if facts.files() != Files::Live || task.is_irreversible {
-        // An earlier attempt has already copied the verified files, or no rollback can use a copy.
+        // `files()` is a copy if an earlier attempt has already saved the verified files. An irreversible
+        // update has no rollback that could use a copy.
         None
     } else if task.is_rollback && is_same_binary {
-        // A full disk must not keep a binary from returning to its own files.
+        // The rollback only restarts the binary that wrote the files, and a full disk must not block that.
         None
     } else if task.is_rollback || is_same_binary {
+        // One copy saves the current files, and no room is reserved for a later rollback.
         Some(1)
     } else {
         // An update also reserves room for the copy that its rollback makes, so that it can be undone.
@@ -93,7 +98,8 @@ pub(super) fn remarks(facts: &Facts) -> Vec<Finding> {
                 }
             }
         }
-        // The running database cannot be counted, so its files are counted on scratch copies instead.
+        // The running database cannot be counted, so the rehearsal counts scratch copies of its files
+        // instead.
         Live::Uncounted { why, .. } if !policy.skip_rehearsal => {
             findings.push(Finding::CountedInTrials(why.clone()));
         }
@@ -102,7 +108,7 @@ pub(super) fn remarks(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-/// Names the models that the running database did not count, each with the cause.
+/// Returns a finding that names each model which the running database did not count, with the cause.
 fn uncounted_models(live: &Reading) -> Option<Finding> {
     let with_cause = |model: String| match live.refused().find(|(name, _)| **name == model) {
         Some((_, why)) => format!("{model} ({why})"),

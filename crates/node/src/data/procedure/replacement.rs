@@ -2,14 +2,15 @@
 //! outside a plan, for example by a package manager. Such a binary has passed no data checks. This
 //! check runs between restarts and only reports: it never stops or delays the database.
 //!
-//! A *reading* is a count of the records, with the files that were skipped. A *trial* gets one by
-//! running a binary on a private copy of the files. The *reader* is the last binary that is known
-//! to read all the data.
+//! A *reading* is one binary's count of the records, with the files that it *skipped* because it could not
+//! read them. A *trial* gets a reading by running a binary on a private copy of the files. The *reader* is
+//! the last binary that is known to read all the data. The *finding* is the stored result of this check: a
+//! binary, and the files that it skips.
 //!
 //! | The new binary | Its reading comes from | And is compared with |
 //! |---|---|---|
 //! | Is only installed | A trial | The running database |
-//! | Is running | The running database | A trial of the reader, or else its last count |
+//! | Is running | The running database | A trial of the reader, or else the reader's last stored reading |
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{DataError, DataTask, Files, Reading, Storage, Trial};
@@ -40,6 +41,8 @@ pub(super) async fn check_replacement(
 }
 
 impl<H: DataHost> Step<'_, H> {
+    /// Checks the `running` binary, and then the `installed` one if it differs. Recording a binary with no
+    /// skipped files clears the finding.
     async fn check_replacement(
         &mut self,
         running: Digest,
@@ -51,7 +54,7 @@ impl<H: DataHost> Step<'_, H> {
             // binary.
             None => self.records.record_running(running, ModelFiles::new()),
             Some(reader) if reader != running => self.check_running(reader, running).await?,
-            // The reader runs again, which ends the finding about the binary that replaced it.
+            // The reader is running again, so clear the finding about the binary that had replaced it.
             Some(_) if self.records.skipped_by_running().is_some() => {
                 self.records.record_running(running, ModelFiles::new());
             }
@@ -61,7 +64,8 @@ impl<H: DataHost> Step<'_, H> {
         if self.records.skipped_by_running().is_some() {
             return Ok(());
         }
-        // End a finding about a binary that is no longer installed, even if the trial below fails.
+        // Clear a finding about a binary that is no longer installed. Do that now, because the trial below
+        // can fail.
         let found = self.records.status().unreadable;
         if found.is_some_and(|it| it.binary != installed) {
             self.records.record_installed(installed, ModelFiles::new());
@@ -77,14 +81,17 @@ impl<H: DataHost> Step<'_, H> {
     /// Records the files that the `running` binary skips, and that `reader` can read.
     async fn check_running(&mut self, reader: Digest, running: Digest) -> Result<(), DataError> {
         let live = self.read_running(running).await?;
+        // Drop the files that are no longer skipped from the finding, and report those that were
+        // overwritten.
         self.records.review_unread(running, &live);
+        // Compared with an empty reading, this is every file that the binary skips.
         let skipped = newly_skipped(&Reading::default(), &live);
         let known = self.records.skipped_by_running().cloned();
         let mut files = known.unwrap_or_default();
         // A trial is expensive, so run one only if the skipped files differ from the recorded ones.
         if !skipped.is_empty() && skipped != files {
-            // A file that the reader skips too is damaged, which is not the new binary's fault. If
-            // the trial fails, use the last count, provided that it was the reader's.
+            // A file that the reader skips too is damaged, which is not the new binary's fault. If the
+            // reader's trial fails, compare with the last stored reading, provided that it is the reader's.
             let is_last_writer = self.records.writer() == Some(reader);
             let last = self.records.last_reading().filter(|_| is_last_writer);
             let last = last.cloned().unwrap_or_default();
@@ -102,6 +109,7 @@ impl<H: DataHost> Step<'_, H> {
         installed: Digest,
     ) -> Result<ModelFiles, DataError> {
         let tried = self.read_copy(installed).await?;
+        // Count the running database only if the installed binary skips some file.
         if newly_skipped(&Reading::default(), &tried).is_empty() {
             return Ok(ModelFiles::new());
         }
@@ -116,8 +124,8 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Returns what `binary` reads from a copy of the live files. It omits each kind of data whose
-    /// files were torn, because the database wrote them while they were copied.
+    /// Returns what `binary` reads in a trial on a copy of the live files. The result omits each kind of
+    /// data whose copy is *torn*: the database wrote those files while they were copied.
     async fn read_copy(&mut self, binary: Digest) -> Result<Reading, DataError> {
         let trial = Trial::new(&Files::Live, &[binary]);
         let outcome = run_trial(self.host, &DataTask::recovery(binary), &trial).await?;

@@ -1,5 +1,10 @@
-//! Compares the SQL tables with the peers' between plans: at intervals, to know which are level, and after
-//! an outage, to find the writes that the node has missed. `evidence::level_tables` decides.
+//! Finds the replicated writes that a node has missed in an outage outside a plan, by comparing the row
+//! counts of its SQL tables with those of its peers.
+//!
+//! A *run* is the lifetime of one database process. A table is *level* if it has the same number of rows on
+//! every node. The host records the level tables at intervals. If a later comparison finds another run,
+//! there was an outage in between, and a *gap* (a difference in rows) in a table that was level points to
+//! missed writes. `evidence::level_tables` decides which gaps count.
 
 use aegis_updates_model::data::DataError;
 
@@ -8,28 +13,33 @@ use super::step::Step;
 use crate::data::evidence::level_tables::{find_gaps, find_level};
 
 impl<H: DataHost> Step<'_, H> {
-    /// Reports the gaps if an outage has preceded this run, and records which tables are level now. It
-    /// fails without a change if it must be repeated.
+    /// Records which tables are level now. If the previous comparison was of another run, also records the
+    /// gaps that the outage has left. An error changes nothing, and the caller tries again later.
     pub(super) async fn compare_tables(&mut self) -> Result<(), DataError> {
-        // The new run may have other peers.
+        // Refresh the host's view of the process, because a new run may have other peers.
         self.host.observe_process().await?;
         let Some(first) = self.host.table_counts(Sampling::Once).await? else {
+            // No peer replicates to this node, so there is nothing to compare.
             self.records.record_level_tables(None);
             return self.store().await;
         };
         let before = self.records.level_tables().cloned();
+        // A new difference may be a write that is still being replicated, so count again after a wait.
         let second = match first.has_new_difference(before.as_ref()) {
             true => self.host.table_counts(Sampling::Settled).await?,
             false => None,
         };
         let last = second.as_ref().unwrap_or(&first);
-        // Checked afterwards, because counts of the next run would hide its outage.
+        // Check that the process is still the run that the host was watching. Do that after counting: if
+        // the database restarted meanwhile, its counts would be recorded for the old run, and would hide
+        // the outage.
         let running = self.observe_run().await?;
         let Some((run, _)) = running.filter(|(run, _)| self.is_following(*run)) else {
             return Err(no_response("the database has exited during the count"));
         };
         let level = find_level(run, &first, last);
         match before.filter(|it| !it.run.is_same_as(run)) {
+            // The previous comparison was of another run, so an outage lies in between.
             Some(before) => {
                 let run_age_ms = self.host.unix_ms().saturating_sub(run.started_unix_ms);
                 let Some(gaps) = find_gaps(&before, &first, last, run_age_ms) else {
@@ -37,7 +47,7 @@ impl<H: DataHost> Step<'_, H> {
                 };
                 self.records.record_table_gaps(gaps);
             }
-            // The last comparison of this run is still the best that is known.
+            // There was no outage, and no peer has responded. Keep the previous comparison.
             None if level.is_none() => return Err(no_response("no peer has listed its tables")),
             None => {}
         }

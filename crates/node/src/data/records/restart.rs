@@ -1,13 +1,13 @@
 //! Defines `Restart`, the stored record of a database restart whose data is not verified yet, and
-//! the queries on it. `transitions` changes it.
+//! the queries on it. The module `transitions` changes it.
 //!
-//! In a restart, `protect` counts the records and decides what to restore. The host then stops the
-//! database, copies or restores its files, and starts a binary. Finally `verify` compares the data
-//! with the earlier count. Each step reads this record, so it can resume after a crash of the
-//! daemon.
+//! In a restart, the step `protect` counts the records and decides what to restore. The host then stops the
+//! database, copies or restores its files, and starts a binary. Finally the step `verify` compares the data
+//! with the earlier count. Each step reads this record, so it can resume after a crash of the daemon.
 //!
 //! - The *origin* is the last verified state: the binary, its count (a *reading*) and its copy.
-//! - An *attempt* is one task that tries to start a binary: an update, a retry or a rollback.
+//! - An *attempt* is one task that tries to start a binary, its *target*: an update, a retry or a rollback.
+//!   It is *withdrawn* if its plan is cancelled or reverted before the database stops.
 //! - A *model* is a kind of data, such as `sql` or `documents`.
 //! - *Consent* is an operator's acceptance of a loss, given with `--accept-loss`.
 //! - A *fence* identifies a period in which clients were shut out. If two moments have the same
@@ -24,15 +24,16 @@ use serde::{Deserialize, Serialize};
 
 use self::LiveFiles::{BackupAbandoned, BackupRestored, RestoringBackup, Unverified};
 
-/// The time from the last count of verified data until the node is verified again. Retries,
-/// replacement plans and rollbacks in that time are attempts of the same restart.
+/// The record of a restart. It lasts from the last count of verified data until the node is verified again.
+/// Retries, new plans and rollbacks in that time are attempts of the same restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "super::Stored", into = "super::Stored")]
 pub enum Restart {
-    /// The files are as the verified binary left them. Ends with a start, or when `verify` finds
-    /// that the restart was withdrawn.
+    /// No binary has been started yet, so the files are as the origin's binary left them. This state ends
+    /// with a start, or when `verify` finds that the attempt was withdrawn.
     Planned(Attempts),
-    /// A binary was allowed to start. Ends when `verify` passes, or when nothing can be verified.
+    /// A binary was allowed to start. This state ends when `verify` passes, or when nothing can be
+    /// verified.
     Started(Attempts, Box<Started>),
 }
 
@@ -42,24 +43,24 @@ pub struct Attempts {
     pub(super) origin: Origin,
     /// The newest attempt and its consent, even if it was withdrawn before the stop.
     pub(super) task: DataTask,
-    /// What that attempt still has to do while the database is down.
+    /// What the newest attempt still has to do while the database is down.
     pub(super) pending: Option<Pending>,
     /// The models in which an earlier attempt lost records. `verify` treats a lower count in them
     /// as a loss, and not as a client's deletion.
     pub(super) suspect: BTreeSet<String>,
-    /// The models whose loss any attempt accepted. This never permits a new loss. It only keeps
-    /// three things from being reported as unexpected: a loss that no copy can undo, a failed
-    /// import of secrets, and a lower count in a `suspect` model.
+    /// The models whose loss any attempt has accepted. Only the newest attempt's consent permits a new
+    /// loss. This set only keeps three things in these models from being reported as unexpected: a loss
+    /// that no copy can undo, a failed import of secrets, and a lower count in a `suspect` model.
     pub(super) accepted: BTreeSet<String>,
     /// The copies that this restart made and still needs. Not even an operator can delete them.
     pub(super) saved: Vec<CopyId>,
-    /// Findings that have not been reported yet.
+    /// The notes for the operator that have not been reported yet.
     pub(super) findings: Vec<Finding>,
-    /// When the data first could not be checked since the last start.
+    /// The time of the first failed attempt to check the data since the last start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) unchecked_since_unix_ms: Option<u64>,
-    /// When the process was last seen running before its stop. The database saves as it exits, so
-    /// the host expects a later save. Cleared once the host has checked for that save.
+    /// When the process was last seen running before its stop. The database saves its data as it exits, so
+    /// the host expects a save after this time. Cleared once the host has checked for that save.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) running_at_unix_ms: Option<u64>,
     /// A process has exited without a confirmed save.
@@ -67,7 +68,7 @@ pub struct Attempts {
     pub(super) has_unsaved_exit: bool,
 }
 
-/// One start of a binary. The next start that follows a decision replaces it.
+/// The latest start of a binary in this restart. A later attempt's start replaces it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Started {
     pub(super) binary: Digest,
@@ -82,20 +83,22 @@ pub struct Started {
     pub(super) missing: Vec<Loss>,
 }
 
-/// The state of the data directory. A backup is a `--back-up-data` copy.
+/// The state of the *live* files, those in the data directory. A *backup* is the copy of the whole
+/// directory that `roll --back-up-data` makes, and that its rollback restores.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum LiveFiles {
-    /// The binary may have damaged the files, so `verify` compares them.
+    /// The started binary may have damaged the files, so `verify` compares their data with the origin's.
     Unverified {
-        /// The restores so far. They override what the origin held.
+        /// The restores from copies so far. A restored model is expected to hold what its copy held,
+        /// instead of what the origin held.
         restores: Vec<Restore>,
-        /// Those that have not completed. No binary may start until they have.
+        /// The restores that have not completed. No binary may start until they have.
         unfinished: Vec<Restore>,
     },
-    /// No binary may start until the backup is in place.
+    /// The backup is being restored. No binary may start until that is complete.
     RestoringBackup(Restore),
-    /// An operator started the database during that restore, so the files are mixed. `verify` fails
-    /// until a rollback has repeated the restore.
+    /// An operator started the database while the backup was being restored, so only some files come from
+    /// the backup. `verify` fails until a rollback has repeated the restore.
     BackupAbandoned,
     /// The backup has replaced the files, so `verify` compares nothing.
     BackupRestored(Restore),
@@ -105,8 +108,8 @@ pub(super) enum LiveFiles {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub binary: Digest,
-    /// The binary was serving, and only a refused login kept the host from counting its records. It
-    /// is therefore known to be able to read its own copy.
+    /// The host could not count this binary's records, but only because its login was refused. The binary
+    /// was serving, so it is still known to read its own files.
     #[serde(default)]
     pub refused_login: bool,
     /// The count of its records before it stopped, and the fence at that time.
@@ -115,17 +118,20 @@ pub struct Origin {
     pub copy: Option<(CopyId, Option<Fence>)>,
 }
 
-/// A decision that is carried out once the database has stopped.
+/// What an attempt has decided to do once the database has stopped.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Pending {
+    /// The decision, including the restores that precede the start.
     pub start: Start,
     /// The fence under which `start` was decided.
     pub fence: Option<Fence>,
-    /// The ID of the copy to make. It is stored first, so that a repeat makes no second one.
+    /// The ID of the copy to make. The ID is stored before the copy is made, so that a step which is
+    /// repeated after a crash makes no second copy.
     pub save: Option<CopyId>,
 }
 
 impl Origin {
+    /// Returns an origin that has neither a count nor a copy yet.
     pub(crate) const fn uncounted(binary: Digest) -> Self {
         Self {
             binary,
@@ -186,8 +192,8 @@ impl Restart {
         self.started().map_or(&[], |it| &it.missing)
     }
 
-    /// Whether every missing record may still exist, because only the API route that serves it
-    /// fails.
+    /// Whether every record that `verify` found missing may still exist, because the database only fails
+    /// the requests for its model, as a locked vault does.
     pub fn lacks_only_access(&self) -> bool {
         let mut missing = self.missing().iter();
         missing.all(|it| matches!(it.amount, Amount::NotServed { .. }))
@@ -258,8 +264,8 @@ impl Restart {
     /// For example, an update from A to B starts B. `protect` records a rollback to A as the task,
     /// and that plan is cancelled before the stop. B still runs, and is verified as an update.
     pub(crate) fn is_rollback(&self, running: Digest) -> bool {
-        // Only a restore of single models shows a rollback. The retry of an update also restores
-        // everything.
+        // A restore of single models shows that the rollback took effect. A restore of all files does not,
+        // because the retry of an update makes one too.
         let has_restored_models = self.restores().iter().any(|it| it.models.is_some());
         let is_back = running == self.task().target || running == self.origin().binary;
         self.task().is_rollback && (is_back || has_restored_models)
@@ -292,7 +298,8 @@ impl Restart {
         pending.as_ref().filter(|_| task.target == binary)
     }
 
-    /// Whether the live files are the origin's and have no copy yet. Its binary may have started again.
+    /// Whether the live files must still be copied as the origin's: there is no such copy yet, and no other
+    /// binary has run on them. This also holds if the origin's own binary was started again.
     pub(crate) fn needs_origin_copy(&self) -> bool {
         self.origin().copy.is_none() && self.last_binary() == self.origin().binary
     }

@@ -1,8 +1,9 @@
 //! Converts a `Restart`, the record of a database restart in progress, to and from its flat form in
 //! `state.json`.
 //!
-//! In memory it is an enum, so that invalid combinations cannot occur. The file keeps the flat
-//! fields that earlier releases wrote, so that an upgraded daemon can resume their restart.
+//! In memory, a `Restart` is an enum, so that invalid combinations cannot occur. It is `Planned` until a
+//! binary may start, and `Started` from then until the data is verified. The file keeps the flat fields
+//! that earlier releases wrote, so that an upgraded daemon can resume a restart that its predecessor began.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Fence, Loss, Restore};
@@ -11,24 +12,31 @@ use serde::{Deserialize, Serialize};
 
 use super::restart::{Attempts, LiveFiles, Restart, Started};
 
-/// The fields after `started` are those of `Started`, and are empty for `Restart::Planned`.
+/// The stored form of a `Restart`. The fields after `started` come from `Started`, and are empty for
+/// `Restart::Planned`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Stored {
+    /// What both variants hold: the last verified state of the data, and the latest task.
     #[serde(flatten)]
     attempts: Attempts,
     /// The binary that was allowed to start, or `None` for `Restart::Planned`.
     started: Option<Digest>,
+    /// The period in which clients were shut out at that start, or `None` if they were not.
     start_fence: Option<Fence>,
+    /// The data options of the task that made that start, such as the losses that the operator accepted.
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     start_policy: DataPolicy,
     /// Every restore from a copy of the data directory that this restart has begun.
     restores: Vec<Restore>,
     /// The restores that have not completed.
     unfinished: Vec<Restore>,
-    /// The start replaces all files with a `--back-up-data` copy, after which nothing is compared.
+    /// All files are replaced with the copy that `roll --back-up-data` made (the *backup*). The data is not
+    /// compared afterwards, hence the stored name.
     #[serde(rename = "is_unchecked")]
     restores_backup: bool,
+    /// The records that the data checks found missing after the start.
     missing: Vec<Loss>,
+    /// The started binary is the last verified one, and the files hold nothing that another binary wrote.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_back_on_own_files: bool,
 }
@@ -43,7 +51,9 @@ impl From<Stored> for Restart {
                 restores: stored.restores,
                 unfinished: stored.unfinished,
             },
-            // For a `--back-up-data` copy, the two lists show how far its restore has come.
+            // The backup's restore is in progress while it is in `unfinished`, and complete once it is only
+            // in `restores`. If it is in neither list, an operator has started the database in the middle
+            // of it.
             (Some(backup), _) => LiveFiles::RestoringBackup(backup.clone()),
             (None, Some(backup)) => LiveFiles::BackupRestored(backup.clone()),
             (None, None) => LiveFiles::BackupAbandoned,

@@ -3,6 +3,9 @@
 //! Its data cannot be compared before and after a restart, so the data checks are off. One job remains.
 //! If the update was made with `roll --back-up-data`, its rollback restores that copy of the whole data
 //! directory, and the operator must accept the loss of all later writes.
+//!
+//! A *task* is the update, restart or rollback that is being prepared. `self.records` is the stored state
+//! of the data checks, which includes a record of the restart in progress.
 
 use std::collections::BTreeSet;
 
@@ -18,11 +21,11 @@ use crate::data::procedure::questions::run_trial;
 use crate::data::procedure::step::Step;
 
 impl<H: DataHost> Step<'_, H> {
-    /// Records that the database is uncountable if its current binary is, and refuses the task otherwise.
+    /// Checks whether the database is uncountable, and records that if so. Otherwise it refuses the task.
     ///
-    /// The caller's trial (a run of binaries on a scratch copy) could not count. Any of its binaries may
-    /// be the cause, and a new release that has lost its counts must not turn the checks off.
-    /// `verified_alone` therefore runs only the last verified binary.
+    /// The caller has run a *trial*, which starts the old and new binaries on a scratch copy, and that
+    /// trial could not count. The new release alone may be the cause, and such a release must not turn the
+    /// checks off. This function therefore runs `verified_alone`, a trial of only the last verified binary.
     pub(super) async fn confirm_uncountable(
         &mut self,
         task: &DataTask,
@@ -31,6 +34,7 @@ impl<H: DataHost> Step<'_, H> {
         match run_trial(self.host, task, verified_alone).await {
             Err(DataError::NotCountable) => self.records.record_countable(false),
             Err(why) => return Err(Objection::NotRehearsed(why)),
+            // The verified binary can count, so another binary caused the failure.
             Ok(_) => return Err(Objection::NotRehearsed(DataError::NotCountable)),
         }
         Ok(())
@@ -45,19 +49,21 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Prepared::default())
     }
 
-    /// Records, after the drain, the restore that must precede the start, if there is one.
+    /// Runs after the drain. If the task restores a `--back-up-data` copy, records that the restore must
+    /// precede the start. Otherwise the restart proceeds without data checks.
     pub(super) async fn protect_uncountable(
         &mut self,
         task: &DataTask,
     ) -> Result<Prepared, Objection> {
         let Some(copy) = self.copy_to_restore(task).await? else {
-            // Without counts, an earlier attempt has left nothing to compare with. If it left the files
-            // half restored, `require_repair` has already found that no repair is possible.
+            // Forget any earlier attempt at this restart, because there are no counts to compare. If that
+            // attempt left the files half restored, they cannot be repaired: `require_repair` would have
+            // refused this task if the copy for the repair still existed.
             self.records.drop_restart();
             return Ok(Prepared::default());
         };
-        // Half-restored files stay recorded until their repair begins, because this attempt may still be
-        // withdrawn.
+        // Forget an earlier attempt here too, unless it left the files half restored. That fact must stay
+        // recorded until the new restore begins, because this task may still be cancelled before the stop.
         if !self.records.is_half_restored() {
             self.records.drop_restart();
         }
@@ -72,15 +78,20 @@ impl<H: DataHost> Step<'_, H> {
         })
     }
 
-    /// Returns the `--back-up-data` copy that the task restores, if any. Fails if the task names single
-    /// kinds of data to restore, because the host knows none of this database.
+    /// Returns the `--back-up-data` copy that the task restores, if any. Fails if the operator has not
+    /// accepted the resulting loss, or if the disk lacks room. Also fails if the task restores single kinds
+    /// of data (*models*), because the host does not know which of this database's files belong to which
+    /// model.
     async fn copy_to_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Objection> {
+        // An operator's new task replaces the stored refusal of an earlier rollback.
         self.records.supersede_refusal(task);
         let copies = match task.is_rollback && task.policy.restore_copy.is_none() {
             true => self.host.copies().await?,
             false => Vec::new(),
         };
         match choose_restore(task, &copies) {
+            // A normal rollback would restore the models that its binary cannot read, which takes counts to
+            // find.
             RestoreChoice::Nothing | RestoreChoice::UnreadableModels => Ok(None),
             RestoreChoice::NamedModels(_) => Err(Objection::NothingToRestore {
                 restorable: BTreeSet::new(),
@@ -95,11 +106,12 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Refuses the restore without `--accept-loss other-files`, which here covers every file. Nothing shows
-/// that clients have left them unchanged.
+/// Refuses the restore unless the operator has passed `--accept-loss other-files`. For this database, that
+/// option covers every file. It is always required, because nothing shows whether clients have written
+/// since the copy.
 ///
-/// An automatic rollback (`recovery`) is exempt. The host requests none once clients may have written: see
-/// `host_machine::data_loss::rollback_loses_writes`.
+/// An automatic rollback (`recovery`) is exempt, because the host requests one only if no client can have
+/// written since the copy. `host_machine::data_loss::rollback_loses_writes` checks that.
 fn require_consent(task: &DataTask) -> Result<(), Objection> {
     if !task.policy.recovery
         && let Err(consent) = Consent::check_model(&task.policy, OTHER_FILES)
