@@ -247,8 +247,8 @@ fn advice_allows_a_downgrade_of_nodes_that_are_down() {
 fn rare_restores_and_counts_pass() {
     let data: crate::Simulate = simulate;
     crate::assert_rare_seeds(&[
-        (data, 22, "a requested copy has an unreadable file"),
-        (data, 5_878, "the second sample of a count fails"),
+        (data, 244, "a requested copy has an unreadable file"),
+        (data, 128, "the second sample of a count fails"),
     ]);
 }
 

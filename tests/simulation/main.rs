@@ -154,8 +154,8 @@ fn rare_recoveries_lose_no_data() {
     let data: Simulate = data_recovery::simulate;
     assert_rare_seeds(&[
         (data, 52, "a rollback would convert an incomplete model"),
-        (data, 5597, "a rollback is withdrawn"),
-        (data, 35, "a node is down with an older binary installed"),
+        (data, 55, "a rollback is withdrawn"),
+        (data, 290, "a node is down with an older binary installed"),
         (data, 155, "another file than a log is restored"),
     ]);
 }

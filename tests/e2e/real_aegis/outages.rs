@@ -70,7 +70,17 @@ async fn restart_outside_a_plan_is_a_loss_only_if_a_level_table_has_a_gap() {
         "INSERT INTO own VALUES (9)",
     ];
     restart_database(&aegis, &inserts).await;
-    acknowledge(&aegis, "table items has 2 fewer rows than on the peers").await;
+    acknowledge_loss(&aegis, "table items has 2 fewer rows than on the peers").await;
+    // The supervisor cannot tell a bare `kill` from a crash, and this was the second one.
+    wait_until(WAIT_TIMEOUT, "only the crashes remain", async || {
+        losses(&aegis).await.is_empty()
+    })
+    .await;
+    assert_output(
+        &run(&aegis, "status --check").await,
+        3,
+        &["n2 has crashed twice"],
+    );
     assert_eq!(stored_records(&aegis)["table_gaps"], json!({ "items": -2 }));
 }
 
@@ -117,13 +127,17 @@ async fn restart_database(aegis: &AegisCluster, statements: &[&str]) {
 
 /// Waits for an alarm with this phrase, and checks that its acknowledgement lasts.
 async fn acknowledge(aegis: &AegisCluster, phrase: &str) {
+    acknowledge_loss(aegis, phrase).await;
+    await_ok(aegis).await;
+}
+
+async fn acknowledge_loss(aegis: &AegisCluster, phrase: &str) {
     wait_for(WAIT_TIMEOUT, phrase, async || {
         let loss = losses(aegis).await.pop();
         loss.filter(|it| it.to_string().contains(phrase))
     })
     .await;
     assert_output(&run(aegis, "node acknowledge-loss n2").await, 0, &[]);
-    await_ok(aegis).await;
 }
 
 async fn await_ok(aegis: &AegisCluster) {

@@ -239,8 +239,9 @@ impl Protector {
                     .record_forecast(task, &deadlines, &prepared.findings)
                     .await;
                 prepared.findings.extend(long_wait);
-                let is_timing_valid = session.observations.is_timing_valid;
-                let mut outcome = DataOutcome::from_rehearsal(&prepared.findings, is_timing_valid);
+                let will_fail_requests = session.observations.will_fail_requests;
+                let mut outcome =
+                    DataOutcome::from_rehearsal(&prepared.findings, will_fail_requests);
                 // If the data checks apply to this node, also try any changed settings. Warn about an
                 // untested Aegis version, and about the directory in which the copies are stored.
                 if prepared.is_checked {

@@ -70,7 +70,7 @@ pub(super) struct Observations {
     load: MachineLoad,
     /// The forecast shows that the restart will outlast the time for which clients can wait, even after
     /// the delay from `load` is deducted. A slow forecast may pause the plan only if this is true.
-    pub is_timing_valid: bool,
+    pub will_fail_requests: bool,
 }
 
 impl Observations {

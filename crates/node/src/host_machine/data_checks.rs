@@ -95,8 +95,8 @@ impl DataOutcome {
     /// Converts the findings of a rehearsal, and marks those that an operator should review as a risk.
     /// The cluster decides whether the plan pauses for them.
     ///
-    /// `is_timing_valid` is false if other work on the machine may have slowed the rehearsal down.
-    pub fn from_rehearsal(findings: &[Finding], is_timing_valid: bool) -> Self {
+    /// `will_fail_requests` is false if other work on the machine may have slowed the rehearsal down.
+    pub fn from_rehearsal(findings: &[Finding], will_fail_requests: bool) -> Self {
         // `ValuesNotCompared` means that the old binary failed in the rehearsal, on its own data.
         let is_old_broken = findings.contains(&Finding::ValuesNotCompared);
         let mut outcome = Self::from_findings(findings);
@@ -109,7 +109,7 @@ impl DataOutcome {
                     continue;
                 }
                 Finding::RollbackWouldLose(_) => Risk::RollbackLoss,
-                Finding::RequestsWillFail { .. } if is_timing_valid => Risk::RequestsWillFail,
+                Finding::RequestsWillFail { .. } if will_fail_requests => Risk::RequestsWillFail,
                 _ => continue,
             };
             note.kind = FindingKind::NeedsReview { risk };

@@ -107,11 +107,11 @@ impl Session<'_> {
         tracing::info!(forecast_ms, ?live_count, ?times, ?load, "timed the restart");
 
         // A forecast that clients' requests will fail pauses the plan for the operator's review. Other
-        // work on the machine inflates the forecast, so `is_timing_valid` allows that pause only if
+        // work on the machine inflates the forecast, so `will_fail_requests` allows that pause only if
         // requests would still fail after the delay from that work is subtracted.
         let without_delay = load.undisturbed(restart);
         let warning = without_delay.and_then(|it| Finding::of_wait(it.as_millis() as u64));
-        self.observations.is_timing_valid =
+        self.observations.will_fail_requests =
             matches!(warning, Some(Finding::RequestsWillFail { .. }));
 
         let rehearsal = self.observations.rehearsal_time;

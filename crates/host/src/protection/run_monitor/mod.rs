@@ -302,9 +302,9 @@ impl<'a> RunMonitor<'a> {
             sleep_until(next_pass).await;
         };
         tokio::select! {
-                   () = wait => Wakeup::Done,
-        () = exit => Wakeup::Exit,
-               }
+            () = wait => Wakeup::Done,
+            () = exit => Wakeup::Exit,
+        }
     }
 
     /// Handles the exit of the watched process: ends the pauses of the steps that follow an exit, and
