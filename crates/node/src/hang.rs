@@ -95,6 +95,16 @@ impl KillTerms {
         Millis(manager_timeout.0.max(WAIT_MIN.0).max(slow_save))
     }
 
+    /// Returns how long the stop may take. A stop timeout that is shorter than the wait would fail the
+    /// stop before the kill, and leave the node down. A manager that waits for longer than
+    /// `WRITING_MAX` does not lengthen the stop.
+    pub fn stop_limit(&self) -> Millis {
+        match self.wait() {
+            wait if wait.0 <= WRITING_MAX.0 => Millis(wait.0.max(self.stop_timeout.0)),
+            _ => self.stop_timeout,
+        }
+    }
+
     /// Whether to kill a server that has neither exited nor responded in the time `since_stop`. A
     /// server that may be saving is spared until `WRITING_MAX` or the stop timeout has passed,
     /// whichever is longer.
@@ -135,6 +145,18 @@ mod tests {
     /// Describes a server that writes until this second after its stop.
     fn writes_until(end: u64) -> impl Fn(u64) -> LastWrite {
         move |second| LastWrite::Ago(Millis::seconds(second.saturating_sub(end)))
+    }
+
+    #[test]
+    fn short_stop_timeout_does_not_prevent_the_kill() {
+        for (manager_s, stop_s, limit_s) in [(2, 8, 30), (90, 8, 90), (2, 300, 300), (900, 8, 8)] {
+            let terms = KillTerms {
+                manager_timeout: Some(Millis::seconds(manager_s)),
+                longest_save: Millis(0),
+                stop_timeout: Millis::seconds(stop_s),
+            };
+            assert_eq!(terms.stop_limit(), Millis::seconds(limit_s));
+        }
     }
 
     #[test]

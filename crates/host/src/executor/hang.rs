@@ -142,10 +142,14 @@ impl Executor {
 }
 
 impl HangWatch {
-    /// Returns the longest delay between the time at which the kill is due and the kill. The watch
-    /// probes the database before each decision, and that probe can run until its timeout.
-    pub(super) const fn delay_max(&self) -> Duration {
-        self.health_timeout.as_duration().saturating_mul(2)
+    /// Returns how long the stop may take. A health probe precedes the kill and can delay it, so the limit
+    /// includes time for that.
+    pub(super) fn stop_limit(&self) -> Duration {
+        let probe_delay = self.health_timeout.as_duration().saturating_mul(2);
+        self.terms
+            .stop_limit()
+            .as_duration()
+            .saturating_add(probe_delay)
     }
 
     /// Kills the process when that is due. Returns `None` if it exits or responds first.

@@ -106,10 +106,7 @@ impl Executor {
             let stopped = self.process.stop(time_limit.as_duration(), stays_down);
             return stopped.await.map(|()| None);
         };
-        // A health probe precedes the kill and can delay it by `delay_max`. Extend the time limit by
-        // that much, so that a kill at the last moment still completes this stop.
-        let time_limit = time_limit.as_duration().saturating_add(watch.delay_max());
-        let mut stop = self.process.stop(time_limit, stays_down);
+        let mut stop = self.process.stop(watch.stop_limit(), stays_down);
         let (stopped, killed) = tokio::select! {
             biased;
             stopped = &mut stop => (stopped, None),
