@@ -43,19 +43,20 @@ const TICK: Duration = Duration::from_millis(200);
 /// The probe interval outside an update. It matches the rate at which the leader needs samples.
 const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a drain request is repeated. Some databases undo a drain automatically: the Aegis
-/// database does so with its next heartbeat, within five seconds.
+/// How often the request that tells the database to drain is repeated. Some databases undo a drain
+/// automatically: the Aegis database does so with its next heartbeat, within five seconds.
 const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
-/// The time that a probe may spend on inspecting the process, so that a hung probe cannot block the
-/// next one. The timeout for the database's response is added to it, so a hung database still yields a
-/// result.
+/// A health probe inspects the database's process, and then sends the database a request. This is the time
+/// allowed for the inspection. `start_probe` abandons a probe after this time plus the request's own
+/// timeout, so that a hung probe cannot block the next one.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(INSPECTION_MAX.0);
-/// How long the request for a drain permit waits for `HostEffects::before_drain`, which prepares the
-/// database's service for the restart. This is half of the permit's lease.
+/// How long `request_permit` waits for `HostEffects::before_drain`, which prepares the process manager for
+/// the restart, before it asks for a drain permit. This is half of the permit's lease.
 const PREPARE_WAIT: Duration = Duration::from_secs(2);
-/// How long an update's final report waits for `HostEffects::after_update`. If several nodes on this
-/// machine were started from one *shared binary*, that call waits until the file matches this node's
-/// update. An operator may start the shared binary as soon as the plan has ended.
+/// How long an update's final report waits for `HostEffects::after_update`. Several nodes on this machine
+/// may have been started from one file, the *shared binary*, which the daemon replaces after their updates.
+/// That call waits for a replacement that is due, because an operator may start the shared binary as soon
+/// as the plan has ended.
 const SHARED_BINARY_WAIT: Duration = Duration::from_secs(8);
 /// Reports queue up only while another is being sent. The state machine repeats a dropped one.
 const REPORT_QUEUE_CAPACITY: usize = 16;
@@ -73,7 +74,7 @@ pub struct Driver {
 /// A message from a background task to the loop.
 pub(super) enum DriverEvent {
     Input(Input),
-    /// Responds once the earlier inputs have been handled, and so are persisted in the ledger.
+    /// Asks the loop to signal this channel once it has handled, and so persisted, all earlier inputs.
     Flush(oneshot::Sender<()>),
     /// The result of a health probe, or `None` if it timed out.
     Probed(Option<HealthProbe>),
@@ -99,14 +100,15 @@ struct Background {
     ready: bool,
 }
 
-/// The parts of a health sample for which a change is sent to the leader immediately.
+/// The values of a health sample that must not wait for `SAMPLE_INTERVAL`. If one changes, a new sample is
+/// sent to the leader immediately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct SampleKey {
     term: u64,
     healthy: bool,
     drained: bool,
     ready: bool,
-    /// Whether the database leads, and whether it is caught up.
+    /// Whether the database is the primary of its replication group, and whether it is caught up.
     replication: Option<(bool, bool)>,
 }
 
@@ -124,8 +126,9 @@ impl Driver {
             report_queue,
             events.clone(),
         ));
-        // The monitors must end as soon as this future is dropped. During a host shutdown they would
-        // otherwise replace the exiting supervisor, which would start the database again.
+        // The monitors are background tasks, one of which keeps the built-in supervisor running. They must
+        // end as soon as this future is dropped. During a host shutdown that monitor would otherwise spawn
+        // a new supervisor, which would start the database again.
         let _monitors = monitors::spawn(&self.effects, &events);
         let mut background = Background {
             events,
@@ -172,20 +175,21 @@ impl Driver {
         let contact_age_ms = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
         // The time of the last contact with the cluster.
         let at_ms = since_boot_ms().saturating_sub(contact_age_ms);
-        // A drain normally waits for the load balancer. A wait is skipped if the plan marks it as
-        // optional and this host does not need it. The state machine must learn that before it gets the
-        // cluster state, because a permit in that state may begin the drain.
+        // An update normally waits for the load balancer to notice that the node has left or rejoined the
+        // rotation. The host skips each such wait that the plan marks as optional and that this host does
+        // not need. The state machine must get that list before the cluster state, because a permit in that
+        // state may begin the drain.
         if self.is_updating() {
             let (mut waits, needless) = (self.link.optional_waits(), self.effects.needless_waits());
             waits.retain(|it| needless.contains(it));
             self.step(background, Input::SkippedWaits(waits)).await?;
         }
-        // `Input::Contact` reports when this host last knew that the cluster had a quorum. It implies
-        // that `applied`, this member's replica of the cluster state, was current then, so `applied`
-        // must be delivered first.
+        // `applied` is this member's replica of the cluster state. It must be delivered before
+        // `Input::Contact`, because the state machine takes the state that it has as current at the time of
+        // that contact.
         if let Some(applied) = self.link.applied() {
-            // The generation increases each time the leader gives this node a new desired state. The
-            // work on that state must not begin with a cached status of the process manager.
+            // The generation increases each time the leader gives this node a new desired state. Drop the
+            // cached status of the process manager then, so that the new work starts from a fresh one.
             if applied.generation > self.host.ledger.newest_generation {
                 self.effects.invalidate_cache();
             }
@@ -258,16 +262,18 @@ impl Driver {
                     return Ok(());
                 };
                 if let Some(protector) = self.effects.protector() {
-                    // The protector runs the data checks. Its `standby` watches for outages, in which
-                    // the database misses the writes that its peers replicate.
+                    // The protector runs the data checks. Its `standby` component uses the probes to detect
+                    // that the database is down, and is therefore missing the writes that its peers
+                    // replicate.
                     protector.standby.note_probe(&probe);
                 }
                 let previous = background.latest_probe.replace(probe.clone());
                 self.update_readiness(background);
                 self.send_sample(background);
                 if let Some(why) = &probe.process_error {
-                    // Log each reason once. The state machine must not act on a failed inspection,
-                    // so it does not receive this probe.
+                    // The probe could not inspect the database's process. Log the reason if it is new. The
+                    // state machine does not receive this probe, because it must not act on a failed
+                    // inspection.
                     if previous.is_none_or(|previous| previous.process_error != probe.process_error)
                     {
                         tracing::warn!(why, "failed to inspect the database process");
@@ -303,9 +309,9 @@ impl Driver {
         input: Input,
     ) -> Result<(), files::Error> {
         let mut actions: VecDeque<Action> = advance(&mut self.host, input, self.clock.now()).into();
-        // The protector runs the data checks outside the state machine. It needs to know whether
-        // clients should still wait for the restart, whether the node is failing, and which losses the
-        // ledger has.
+        // The data checks (`protector`) run outside the state machine, so pass them three facts from it:
+        // whether the restart is still progressing (if not, waiting clients are refused), whether the node
+        // is failing, and the data losses that the ledger records.
         if let Some(protector) = self.effects.protector() {
             protector
                 .fence
@@ -424,8 +430,8 @@ impl Driver {
         });
     }
 
-    /// Reads the database's statement counters in the background, if the state machine wants them.
-    /// It uses them to notice a release on which more statements fail.
+    /// Reads the database's counters of SQL statements in the background, if the state machine wants them.
+    /// The state machine uses the counters to notice that more statements fail on a new release.
     fn read_statements(&self, background: &mut Background) {
         let at_ms = self.clock.now().ms;
         if background.reading_statements || !self.host.wants_statements(at_ms) {
@@ -457,8 +463,8 @@ impl Driver {
         let effects = self.effects.clone();
         tokio::spawn(async move {
             if permit.kind == PermitKind::Drain {
-                // The service is prepared for the restart while the node still serves. That runs as a
-                // separate task, so it continues after the timeout, and the drain then waits for it.
+                // Prepare the process manager for the restart while the node still serves. The preparation
+                // is a separate task, so it continues after the timeout, and the drain then waits for it.
                 let prepared = tokio::spawn(async move { effects.before_drain().await });
                 let _ = timeout(PREPARE_WAIT, prepared).await;
             }
@@ -546,16 +552,17 @@ fn is_due(last: Option<Instant>, period: Duration) -> bool {
     last.is_none_or(|last| last.elapsed() >= period)
 }
 
-/// Sends reports one at a time, so that they reach the log in order.
+/// Sends reports one at a time, so that they reach the Raft log in order, and tells the state machine of
+/// each rejection. Two kinds of report need a local step before they are sent.
 async fn send_reports(
     effects: Arc<dyn HostEffects>,
     link: Arc<dyn ClusterLink>,
     mut report_queue: mpsc::Receiver<Observation>,
     events: mpsc::UnboundedSender<DriverEvent>,
 ) {
-    // The final report of a restart waits for the shared binary (see `SHARED_BINARY_WAIT`). The state
-    // machine repeats a report until the log has it, so this remembers the report that has already
-    // waited.
+    // The final report of a restart first waits for `after_update` (see `SHARED_BINARY_WAIT`). The state
+    // machine repeats a report until the log has it. `last_awaited` holds the sequence number of the report
+    // that has waited, so that its repeats do not wait again.
     let mut last_awaited = None;
     while let Some(observation) = report_queue.recv().await {
         let sequence = observation.sequence;

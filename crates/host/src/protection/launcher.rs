@@ -35,8 +35,8 @@ const FILE_JOB_ATTEMPTS: usize = 3;
 /// Starts helper processes.
 #[derive(Debug, Clone)]
 pub struct Helper {
-    /// Holds the job files, the replicated writes that await their replay, and the state of the data
-    /// checks.
+    /// The daemon's directory for job files. Other modules also store files there: the replicated writes
+    /// that await their replay, and the state of the data checks.
     pub directory: PathBuf,
     /// The helper's command line without its last argument, the path of the job file.
     pub command: Vec<OsString>,
@@ -98,9 +98,10 @@ impl Helper {
 
     /// Lists the copies of the data directory, without starting a helper if possible.
     ///
-    /// The helper is needed if the daemon cannot read the store, or if an interrupted restore must be
-    /// finished first. It is also needed if the store looks empty, because the daemon's sandbox may hide
-    /// the copies. The caller sets `is_known_empty` if a helper has already confirmed that there are none.
+    /// The daemon first reads the store itself. It runs a helper if that fails, or if a restore from a copy
+    /// was interrupted, because only the helper can finish the restore. It also runs one if the store looks
+    /// empty, because the daemon's systemd sandbox may hide the copies. The caller sets `is_known_empty` if
+    /// a helper has already confirmed that there are no copies.
     pub(super) async fn list_copies(
         &self,
         location: Location,
@@ -134,8 +135,9 @@ impl Helper {
         }
     }
 
-    /// Removes the job files and scratch copies that an earlier daemon process left behind. A job
-    /// file's name starts with the identity of the process that wrote it.
+    /// Removes the job files that an earlier daemon process left behind, and starts the removal of the
+    /// scratch copies of its trials. A job file's name starts with the PID and start time of the daemon
+    /// that wrote it, so this daemon's own jobs are left alone.
     pub(super) async fn clean_up(&self) -> Result<(), DataError> {
         let own_prefix = owner_prefix();
         for path in files::entries(&self.directory).unwrap_or_default() {
@@ -152,11 +154,12 @@ impl Helper {
         Ok(())
     }
 
-    /// Starts a job that removes leftover scratch copies. The job also moves the store out of the data
-    /// directory, if the store is inside it. The job must wait for any running trial, so this function does
-    /// not await it.
+    /// Starts a background job that removes leftover scratch copies. Its result is not awaited, because the
+    /// job must first wait for any running trial. If the store is inside the database's data directory, the
+    /// job also moves it out.
     pub(super) fn tidy_store(&self, mut location: Location) {
-        // `location` may come from an old job file, whose `helper_dir` is missing or has since moved.
+        // `location.helper_dir` must name `self.directory`. If `location` comes from an earlier daemon's
+        // job file, that field may be unset or outdated.
         location.helper_dir.clone_from(&self.directory);
         let helper = self.clone();
         let job = Job::Files(location, FileJob::RemoveScratch);

@@ -35,9 +35,9 @@ struct LeaderRecord {
 /// Writes or removes `leader.json` as the daemon's health probes find the database's role.
 pub(crate) struct RoleRecorder {
     path: PathBuf,
-    /// The process that was last probed, and the content that was written for it (`None` for a replica).
-    /// Only a change is written, so that an old probe does not bring back a file that was deleted to end
-    /// a hold.
+    /// The last recorded process and its role: the file's content for a primary, or `None` for a replica.
+    /// `record` touches the file only if this value changes. Otherwise, after an operator has deleted the
+    /// file to end a hold, a late probe result for the exited primary would write the file again.
     written: Mutex<Option<(Process, Option<LeaderRecord>)>>,
 }
 
@@ -49,8 +49,8 @@ impl RoleRecorder {
         }
     }
 
-    /// Forgets what was written, so that the next call of `record` updates the file even if the role is
-    /// the same.
+    /// Makes the next call of `record` update the file even if the role is unchanged. This is needed if
+    /// `LeaderGuard::release` has deleted the file for a stop, and that stop has then failed.
     pub(crate) async fn invalidate(&self) {
         *self.written.lock().await = None;
     }
@@ -63,8 +63,8 @@ impl RoleRecorder {
         let record = role.is_leader.then_some(LeaderRecord { peers });
         let current = Some((process, record.clone()));
         let mut written = self.written.lock().await;
-        // Skip an unchanged role. Also keep the file of a former primary until it has caught up as a
-        // replica.
+        // Skip an unchanged role. Also skip a replica that has not caught up: if it was the primary before,
+        // its file stays until it has copied the new primary's data.
         if *written == current || (!role.is_leader && role.caught_up.is_err()) {
             return;
         }
@@ -101,8 +101,8 @@ impl LeaderGuard {
         self.is_held
     }
 
-    /// Deletes the file, to allow the start after a planned stop. The file may still name this
-    /// database as the leader although the plan has handed that role to a peer.
+    /// Deletes `leader.json`, so that the start after a planned stop is not held. A database that stops
+    /// cleanly saves its data, so its replicas lose nothing if it starts as the primary again.
     pub(crate) async fn release(&self) {
         let path = self.path.clone();
         if let Err(error) = run_blocking(move || files::remove_durably(&path)).await {
@@ -127,8 +127,10 @@ impl LeaderGuard {
         ))
     }
 
-    /// Returns the steps with which an operator can keep the replicas' data, or `None` if the database
-    /// may start. `remove` is the command that ends the hold. If this fails, `check` holds the start.
+    /// Probes the peers. Returns `None` if the database may start, and otherwise the steps with which an
+    /// operator can keep the replicas' data. `remove` is the shell command that ends the hold. Fails if the
+    /// file or the configuration cannot be read, or if a hold is needed and no peer is known to have data.
+    /// `check` then holds the start too.
     async fn way_out(&self, remove: &str) -> anyhow::Result<Option<String>> {
         let (path, load_adapter) = (self.path.clone(), self.load_adapter.clone());
         let record = run_blocking(move || json_file::read(&path)).await;
@@ -143,8 +145,8 @@ impl LeaderGuard {
         };
         let probes: Vec<_> = peers.iter().map(|peer| http.peer_data(peer)).collect();
         let found = join_all(probes).await;
-        // A peer that is down does not begin a hold. It does prolong one, because it may return with its
-        // data.
+        // A peer that is down does not begin a hold, so that a group that was down as a whole can start. It
+        // does prolong an existing hold, because it may return with its data.
         if !must_hold(&found, self.is_held) {
             return Ok(None);
         }

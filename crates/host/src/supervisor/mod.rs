@@ -1,9 +1,10 @@
 //! The built-in supervisor (`aegis-updates run-database`), for a database that has no other process
 //! manager.
 //!
-//! The supervisor is a separate process that outlives the daemon. It starts the database, records
-//! how it exits, restarts it with a backoff and rotates its log. It only checks that the process
-//! is alive, not that it is healthy. `data_guard` and `leader_guard` delay a start that would lose data.
+//! The supervisor is a separate process that outlives the daemon. It starts the database, records how it
+//! exits, restarts it with a backoff and rotates its log. It only checks that the process is alive, not
+//! that it is healthy. It delays a start while the database's data is missing (`data_guard`), or while a
+//! former primary would overwrite its replicas' data (`leader_guard`).
 //!
 //! The daemon (`BuiltinManager`) sends the requests in `protocol` over a Unix socket (`socket`),
 //! and `event_loop` handles them. `state` is persisted so that a new supervisor can adopt a
@@ -56,15 +57,17 @@ pub enum Error {
     AlreadyRunning,
 }
 
-/// Runs the supervisor until it receives SIGTERM or SIGINT, or its own directory (`settings.data_dir`) is
-/// removed. If the event loop finds a newly installed aegis-updates binary, this process executes that
-/// binary instead of returning.
+/// Runs the supervisor until it receives SIGTERM or SIGINT, or `settings.data_dir` is removed. That is the
+/// supervisor's own directory, which the messages here call the "data directory", and not the database's.
+/// After an upgrade of aegis-updates, the event loop returns the path of the new binary, and this process
+/// executes that binary instead of returning.
 ///
-/// Stopping the supervisor must not stop the database, so the database keeps running and the next
-/// supervisor adopts it. If `settings.foreground` is set, a signal stops both.
+/// The database normally keeps running when the supervisor exits, and the next supervisor adopts it. The
+/// exception is `settings.foreground`, for a supervisor that is a container's PID 1: a signal then stops
+/// the database too.
 ///
-/// `load_settings` reloads the configuration for each planned start. `load_adapter` creates the database
-/// client with which `leader_guard` probes the peers.
+/// `load_settings` reads the configuration file again, so that the supervisor can pick up changed settings.
+/// `load_adapter` creates the database client with which `leader_guard` probes the peers.
 pub async fn run(
     settings: SupervisorSettings,
     load_settings: SettingsLoader,

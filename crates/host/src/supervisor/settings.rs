@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SupervisorSettings {
-    /// The supervisor's own directory, for its control socket, state file and allowlist of
-    /// binaries.
+    /// The supervisor's own directory, not the database's. It holds the control socket, the state file and
+    /// the list of binaries that the supervisor may start without a request from the daemon.
     pub data_dir: PathBuf,
     pub install_path: PathBuf,
     /// For a release that consists of several files, the symbolic link to the installed release's
@@ -26,8 +26,8 @@ pub struct SupervisorSettings {
     pub release_link: Option<PathBuf>,
     /// The directory of previous binaries, each named by its digest.
     pub backups: PathBuf,
-    /// The directory of downloaded binaries, each named by its digest. A new release is stored here
-    /// before it is copied to `backups`.
+    /// The directory of downloaded binaries, each named by its digest. A newly downloaded binary is only
+    /// here, and not yet in `backups`.
     #[serde(default)]
     pub artifacts: PathBuf,
     /// The database's port, used to recognize a database that the supervisor did not start.
@@ -45,9 +45,9 @@ pub struct SupervisorSettings {
     pub log_size_max: u64,
     /// The number of log files to keep, including the current one.
     pub logs_kept: u32,
-    /// How long a stopped database stays down without a start request. A start normally follows a
-    /// stop within moments, so after this long the daemon is presumed dead and the supervisor
-    /// starts the database.
+    /// How long the supervisor waits for a start request after the daemon has had the database stopped.
+    /// That request normally follows within moments, so after this long the supervisor presumes that the
+    /// daemon is dead, and starts the database itself.
     #[serde(rename = "back_after")]
     pub auto_start_after: Duration,
     #[serde(default)]
@@ -101,7 +101,8 @@ impl SupervisorSettings {
         Install::new(self.install_path.clone(), self.release_link.clone())
     }
 
-    /// Returns the paths at which the binary with this digest may be stored.
+    /// Returns the paths at which the binary with this digest may be stored. A release of several files has
+    /// a directory of its own, named by the digest. A single binary is in `backups` or `artifacts`.
     pub fn stored_paths(&self, digest: &Digest) -> Vec<PathBuf> {
         let (install, name) = (self.install(), digest.to_string());
         match install.releases_dir() {
@@ -110,7 +111,7 @@ impl SupervisorSettings {
         }
     }
 
-    /// Returns the launch settings as currently configured.
+    /// Returns the subset of these settings with which the database's process is created.
     pub fn launch(&self) -> Launch {
         Launch {
             arguments: self.arguments.clone(),

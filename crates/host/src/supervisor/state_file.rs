@@ -1,5 +1,6 @@
-//! Persists the state of the built-in supervisor, the process that starts and stops the database. A
-//! background task does the writing.
+//! Persists the state of the built-in supervisor, the process that starts and stops the database. The file
+//! records the database's process and whether it should be running, so that a new supervisor can take over.
+//! A background task does the writing.
 //!
 //! A full or hung disk must not keep the supervisor from managing the database. Callers therefore
 //! wait only briefly for a write, and a failed write is retried until it succeeds.

@@ -1,5 +1,5 @@
-//! Identifies a *fence*, a period in which a host keeps all clients from its database, and computes
-//! how long they wait.
+//! Identifies a *fence*, a period in which a host keeps all clients from its database, and computes how
+//! long those clients wait.
 //!
 //! The host raises a fence for a restart, so that nothing writes while the data is copied and
 //! checked. Its firewall drops each new connection's SYN packet. The client's kernel repeats the
@@ -12,21 +12,23 @@ use crate::base::duration::Millis;
 /// How long a fence makes clients wait before it refuses them. It is the timeout of Aegis's own
 /// clients.
 pub const CLIENT_WAIT: Millis = Millis::seconds(30);
-/// The longest restart about which the operator is not warned. It is the last time at which both
-/// `SYN_SCHEDULES` repeat a SYN. After it, clients may wait much longer than the restart takes.
+/// The longest restart about which the operator is not warned. Both `SYN_SCHEDULES` repeat a SYN at 7 s, so
+/// clients connect by then. Later repeats are far apart, so after a longer restart clients may wait much
+/// longer than the restart itself takes.
 pub(crate) const SHORT_WAIT: Millis = Millis::seconds(7);
-/// The longest restart that no client times out on. After a longer one, the next SYN can come later
-/// than `CLIENT_WAIT`.
+/// The longest restart after which every client still connects within `CLIENT_WAIT`. An older kernel
+/// repeats a SYN at 15 s, and then not until 31 s.
 pub(crate) const LAST_RETRY: Millis = Millis::seconds(15);
 
-/// The seconds after which Linux repeats a SYN: with the default `tcp_syn_linear_timeouts` of Linux
-/// 6.5 and later, and without linear timeouts.
+/// The times, in seconds since its first SYN, at which a Linux client repeats that SYN. The first list is
+/// for Linux 6.5 and later, with the default `tcp_syn_linear_timeouts`. The second is for older kernels.
 const SYN_SCHEDULES: [&[u64]; 2] = [&[1, 2, 3, 4, 5, 7, 11, 19, 35], &[1, 3, 7, 15, 31]];
 
-/// Returns how long a client may have to wait for a fence whose duration is `closed`, in whole seconds.
+/// Returns the longest time that a client may wait, in whole seconds, if the fence lasts for `closed`.
 ///
-/// The host cannot know the client's kernel, so this uses the schedule whose next SYN comes later. After
-/// `CLIENT_WAIT`, the fence refuses a SYN, which also ends the wait.
+/// The host cannot know the client's kernel, so this uses the schedule whose next SYN comes later. A fence
+/// that lasts longer than `CLIENT_WAIT` refuses SYNs from then on instead of dropping them. The client's
+/// next SYN then ends its wait with an error, so `closed` is capped at `CLIENT_WAIT`.
 pub fn longest_wait(closed: Millis) -> Millis {
     let closed = closed.min(CLIENT_WAIT);
     let next_syn = |schedule: &[u64]| {
@@ -38,22 +40,22 @@ pub fn longest_wait(closed: Millis) -> Millis {
     Millis::seconds(seconds.unwrap_or_default() + 1)
 }
 
-/// Identifies one unbroken period in which the host kept every client out. The host stores it with each
-/// count of the records and each copy of the data. If two moments have the same fence, nothing wrote in
-/// between.
+/// Identifies one unbroken period in which the host kept every client out. The host stores the current
+/// value with each count of the database's records and each copy of its data. If two stored values are
+/// equal, nothing wrote to the database in between.
 ///
-/// The text is `HOLD` or `HOLD+N`, where `HOLD` is the period's ID. The `ExecStop=` command of the
-/// database's systemd unit may be let through the firewall, and `N` is the number of packets that it has
-/// sent. That command may write, so each of its packets changes the text, and the fences no longer
-/// compare equal.
+/// The text is an ID of the period, called the *hold*, optionally followed by `+N`. The suffix exists
+/// because the firewall may let one caller through: the `ExecStop=` command of the database's systemd unit.
+/// `N` is the number of packets that this command has sent. The command may write to the database, so a
+/// value from before one of its packets must not equal a value from after it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fence(pub String);
 
 impl Fence {
-    /// Separates `HOLD` from `N`.
+    /// Separates the hold from `N`, the number of packets that the firewall has admitted.
     pub const ADMITTED: char = '+';
 
-    /// Returns the `HOLD` part, which stays the same if only `ExecStop=` has reached the database.
+    /// Returns the ID of the period, without the `+N` suffix.
     pub fn hold(&self) -> &str {
         self.0.split(Self::ADMITTED).next().unwrap_or_default()
     }
@@ -64,9 +66,9 @@ pub fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then == now
 }
 
-/// Whether clients were kept out between two moments, even if `ExecStop=` has reached the database. A
-/// stop command is not expected to delete records, so a record count that fell between such moments is
-/// still a loss.
+/// Whether clients were kept out between two moments. Unlike `is_unbroken`, this ignores packets from
+/// `ExecStop=`. That is enough to treat a drop in a record count as a loss of data: no client can have
+/// deleted the records, and a stop command is not expected to.
 pub fn is_same_hold(then: Option<&Fence>, now: Option<&Fence>) -> bool {
     then.is_some() && then.map(Fence::hold) == now.map(Fence::hold)
 }

@@ -1,10 +1,11 @@
 //! The main loop of the host state machine, which decides each step of a node's update. One call of
 //! `advance` handles an input, drives the work as far as possible, and sends reports.
 //!
-//! The *work* is the intent that the host is carrying out. It passes through *steps*, which are functions
-//! in the sibling modules, and each step has *parts*. A part usually runs one *effect*, an operation on
-//! the host such as a stop. `StepContext` gives the steps the durable state (`ledger`), the volatile
-//! state (`memory`) and the few operations that they share.
+//! The *work* is the host's progress on its intent, the desired state that the leader has set for the node.
+//! The work passes through *steps*, such as draining or swapping the binary, which are functions in the
+//! sibling modules. Each step has *parts*. A part usually starts one *effect*, an operation on the host
+//! such as a stop, which is *in flight* until its result arrives as an input. `StepContext` gives the steps
+//! the durable state (`ledger`), the volatile state (`memory`) and the few operations that they share.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::now::Now;
@@ -40,7 +41,9 @@ pub(super) enum Flow {
     Wait,
 }
 
-/// Implements `advance`. Puts `Action::Persist` first if the ledger changed.
+/// Implements `advance`, and returns the actions for the caller to perform in order. If the ledger must be
+/// saved, `Action::Persist` comes first, so that the host never acts on a decision that a crash could
+/// erase.
 pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     let before = host.ledger.clone();
     let mut context = StepContext {
@@ -73,9 +76,10 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
 
 /// Whether the ledger has changed in a way that must survive a crash.
 ///
-/// The `outbox` holds the reports that the cluster has not acknowledged yet. Removing acknowledged ones
-/// needs no write: after a crash, the Raft log shows again that they were received. A report of lost data
-/// is the exception, because a host that rejoins a cluster would report that loss a second time.
+/// The `outbox` holds the reports that the cluster has not acknowledged yet. Removing acknowledged reports
+/// needs no write: after a crash, the Raft log shows again that they were received. Removing a report of
+/// lost data does need one. If that report stayed on disk and the host later rejoined a cluster, the host
+/// would report the loss a second time.
 fn must_persist(mut before: Ledger, after: &Ledger) -> bool {
     if let Some(acknowledged) = before.outbox.strip_suffix(after.outbox.as_slice())
         && !acknowledged.iter().any(reports::is_loss)
@@ -86,11 +90,13 @@ fn must_persist(mut before: Ledger, after: &Ledger) -> bool {
 }
 
 impl StepContext<'_> {
-    /// Resets the stored times after a reboot, which restarts the boot-time clock.
+    /// If the machine has rebooted, resets the times in the ledger, because they count from the previous
+    /// boot.
     ///
-    /// Timeouts start over, and any permit is requested again. A permit is valid for a limited time from
-    /// its request, so one from the previous boot could otherwise appear to be valid. The previous boot's
-    /// database process, and an operator's stop of it, are forgotten too.
+    /// Timeouts start over. A permit (the leader's short lease to drain or restart the database) is
+    /// requested again, because its age is measured from its request, and an expired one could appear valid
+    /// on the new clock. The ledger also forgets the previous boot's database process, and that an operator
+    /// had stopped the database.
     fn handle_reboot(&mut self) {
         if self.ledger.boot == Some(self.now.boot) {
             return;
@@ -139,8 +145,10 @@ impl StepContext<'_> {
     /// Handles a daemon start: resets the volatile state, restarts the timeouts and republishes the
     /// readiness.
     ///
-    /// An effect that was in flight may or may not have happened. The host therefore forgets which binary
-    /// or process it `expected`, so that the next probe's result is not reported as an external change.
+    /// `ledger.expected` holds the binary and the process that probes should find, and any difference is
+    /// reported as a change from outside aegis-updates. A swap, stop or start that was in flight when the
+    /// previous daemon exited may or may not have happened. The values that it could have changed are
+    /// therefore cleared, to prevent a false report.
     fn handle_daemon_start(&mut self) {
         *self.memory = Memory {
             started_ms: Some(self.now.ms),
@@ -165,8 +173,9 @@ impl StepContext<'_> {
             }
         }
         exit_rollback::handle_daemon_start(self);
-        // Restart the drain grace period. The previous daemon may have persisted `ready = false`
-        // and crashed before any load balancer noticed.
+        // A drain gives load balancers some time to notice that the node is not ready. Start that time
+        // over, because the previous daemon may have persisted `ready = false` and crashed before any load
+        // balancer noticed.
         if !self.ledger.rotation.ready {
             self.ledger.rotation.unready_since_ms = self.now.ms;
         }
@@ -199,8 +208,9 @@ impl StepContext<'_> {
         }
     }
 
-    /// Makes one transition. Nothing starts while an effect is in flight, so that two effects never act
-    /// on the host at once. If a newer intent has replaced the work, its effect may be cancelled.
+    /// Makes one transition. Nothing starts before the first health probe has arrived. Nothing starts while
+    /// an effect is in flight either, so that two effects never act on the host at once. If a newer intent
+    /// has replaced the work, the work's running effect may be cancelled.
     fn drive(&mut self) -> Flow {
         if self.ledger.in_flight.is_some() {
             permits::cancel_if_superseded(self);
@@ -210,8 +220,9 @@ impl StepContext<'_> {
             self.request_probe();
             return Flow::Wait;
         }
-        // Recovery while the host has no contact with the cluster takes priority over assigned
-        // work.
+        // The host may repair a failed database without the leader, for example while it has no contact
+        // with the cluster. That recovery takes priority over the work. `None` means that the recovery has
+        // nothing to do, so the work continues, unless it is waiting for a retry (`retry_after`).
         match isolation::drive_recovery(self) {
             Some(flow) => flow,
             None if self.now.ms < self.memory.retry_at_ms => Flow::Wait,
@@ -240,8 +251,9 @@ impl StepContext<'_> {
         }
     }
 
-    /// Returns the latest probe if it started after the last effect ended. Otherwise requests a new
-    /// one.
+    /// Returns the latest probe if it started after the daemon's start and after the last effect ended,
+    /// because an older probe may not show that effect's result. Otherwise requests a new probe, and
+    /// returns `None`.
     pub(crate) fn fresh_probe(&mut self) -> Option<HealthProbe> {
         let fresh = self
             .memory

@@ -1,7 +1,9 @@
 //! Sends the host's reports to the Raft log.
 //!
-//! Reports are numbered, stored in the outbox of the ledger (the host's durable state), and sent one at
-//! a time until the log shows them. Each one includes the database's current state.
+//! Each report gets a sequence number, and includes the database's current state. It is stored in the
+//! outbox of the ledger (the host's durable state). Reports are sent one at a time, and each is repeated
+//! until `AppliedState`, this host's replica of the cluster state, shows its number. "The log rejects"
+//! below means that the cluster's state machine refuses to apply a report.
 //!
 //! - A *generation* is the number of one instruction from the leader, and the *work* is the host's
 //!   progress on that instruction. The log rejects a report once there is a newer generation than the
@@ -33,8 +35,9 @@ use super::ledger::Phase;
 const RESEND_INTERVAL: Millis = Millis(1_000);
 /// Changes that last less than this are not reported, so that flapping health cannot flood the log.
 const DEBOUNCE: Millis = Millis(1_000);
-/// The outbox's capacity. It fits the steps of a few generations, so only a host without a quorum
-/// reaches it. The oldest step report or notice is then dropped, but never a loss of data.
+/// The outbox's capacity. It fits the reports of a few generations, so only a host without a quorum exceeds
+/// it. The oldest notice or progress report (`Report::Entered`) is then dropped, but never a notice of lost
+/// data.
 const OUTBOX_MAX: usize = 64;
 
 /// The ledger's record of what the host has reported.
@@ -45,9 +48,9 @@ pub struct Reported {
     /// The database state in the newest report.
     #[serde(rename = "reported")]
     pub database: Option<Database>,
-    /// The losses that the cluster has recorded, and no operator has acknowledged. The host keeps this
-    /// copy because `cluster recover` can discard the cluster's record. When the host rejoins, it
-    /// reports again the losses that the cluster lacks.
+    /// The data losses that the cluster has recorded, and no operator has acknowledged. The host keeps this
+    /// copy because `cluster recover`, which rebuilds a cluster from one member, can discard the cluster's
+    /// record. When the host rejoins, it reports again the losses that the cluster lacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recorded_losses: Vec<LostData>,
 }
@@ -79,7 +82,9 @@ pub(super) fn database(context: &StepContext) -> Database {
     database
 }
 
-/// Numbers a report and adds it to the outbox.
+/// Numbers a report and adds it to the outbox, and records its database state as reported. A notice gets
+/// the newest generation, and any other report gets the work's. May drop an older report (see
+/// `OUTBOX_MAX`).
 pub(super) fn report(context: &mut StepContext, report: Report) {
     let generation = match (&report, context.work()) {
         (Report::Noticed(_), _) | (_, None) => newest_known_generation(context),
@@ -119,12 +124,15 @@ pub(super) const fn loss_in(observation: &Observation) -> Option<&LostData> {
     }
 }
 
-/// Returns the losses in the outbox that look delivered by their sequence numbers, but that the cluster
-/// has not recorded. The caller reports them again. This can happen if the ledger was restored from an
-/// older disk image, and so reuses sequence numbers.
+/// Returns the data losses in the outbox that the cluster has missed, so that the caller can report them
+/// again.
+///
+/// A report normally counts as delivered once the cluster has applied its sequence number. But a ledger
+/// that was restored from an older disk image reuses numbers, and the cluster ignores those reports as
+/// duplicates. A loss was therefore missed if its number is applied, but the cluster's list lacks the loss.
 pub(super) fn missed_losses(context: &StepContext, applied: &AppliedState) -> Vec<LostData> {
-    // The cluster records at most `LOSSES_MAX` losses. Beyond that, a missing loss would be sent again
-    // forever.
+    // The cluster records at most `LOSSES_MAX` losses. If its list is full, a missing loss can never be
+    // added, and would be sent again forever.
     if applied.losses.len() >= LOSSES_MAX {
         return Vec::new();
     }
@@ -168,9 +176,9 @@ pub(super) fn report_answer(context: &mut StepContext, answer: IntentResult) {
     );
 }
 
-/// Reports a change in the database's state, by repeating the answer or with a notice. Does nothing
-/// while the work is in a step after staging, or is being reverted, because the work then sends its own
-/// reports.
+/// Reports a change in the database's state, by repeating the answer or with a notice. Does nothing while
+/// unfinished work is past its first step (staging, during which the node still serves), or is being undone
+/// (`Reverting`). The work's own progress reports then carry the state.
 pub(super) fn report_changes(context: &mut StepContext) {
     // Nothing can be compared until the replicated state and a probe have both arrived.
     if context.memory.applied.is_none() || context.memory.probe.is_none() {
@@ -195,12 +203,13 @@ pub(super) fn report_changes(context: &mut StepContext) {
     }
 }
 
-/// Whether the database's state has differed from the reported one for `DEBOUNCE`. The very first report
-/// is due immediately.
+/// Whether the database's state has differed from the reported one for `DEBOUNCE`. Starts or clears the
+/// timer that measures this. If no state is recorded as reported, a report is due immediately.
 fn is_change_due(context: &mut StepContext, state_in_answer: Option<Database>) -> bool {
     let current = database(context);
-    // Compare with both the state in the answer and the state in the newest report. They can differ,
-    // because a notice that was sent after the answer replaces the answer's state in the cluster.
+    // The cluster keeps the database state from the newest report, which may be a notice that was sent
+    // after the answer. The state in the answer and the state in the newest report can therefore differ,
+    // and a difference from either one counts as a change.
     let reported = [
         state_in_answer.as_ref(),
         context.ledger.reports.database.as_ref(),
@@ -284,16 +293,18 @@ pub(super) fn send_reports(context: &mut StepContext) {
 pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
     context.ledger.outbox.retain_mut(|pending| {
         let is_notice = matches!(pending.report, Report::Noticed(_));
-        // Move a notice to the cluster's generation. Its sequence number can stay, because the log
-        // never applied it under the old generation. A loss also moves if its generation is newer than
-        // the cluster's. The log would reject it as too new, and a loss is never dropped.
+        // The log accepts a report only for the cluster's current generation, so give that generation to a
+        // notice from an older one. Its sequence number can stay, because the log never applied it. A
+        // notice of lost data also gets the cluster's generation if its own is newer: such a notice is
+        // never dropped, so the log would otherwise keep rejecting it.
         if is_loss(pending) || (is_notice && pending.generation < applied.generation) {
             pending.generation = applied.generation;
         }
         let is_unapplied = pending.sequence > applied.sequence;
         let is_obsolete = pending.generation < applied.generation;
-        // This answer is dropped, so the cluster never sees the database's state in it. Forget that the
-        // state was reported, so that `report_changes` sends it again.
+        // An undelivered answer of an older generation is dropped below, so the cluster never sees the
+        // database's state in it. Forget that the state was reported, so that `report_changes` sends it
+        // again.
         if is_unapplied && is_obsolete && matches!(pending.report, Report::Finished { .. }) {
             context.ledger.reports.database = None;
         }

@@ -1,9 +1,10 @@
-//! Keeps a node's private copy of a shared binary current after an upgrade by hand.
+//! Updates a node's own binary file after an operator has upgraded the database by hand.
 //!
-//! Nodes that were started from one shared file each get a private copy at their install path, which
-//! is the file that plans replace. An operator can still replace the shared file and restart the
-//! database from it. The copy is then outdated, and a reboot could start it on data that the newer
-//! binary has served. The daemon therefore copies the running binary over it.
+//! Several nodes on one machine may have been started from one binary, the *shared file*. Each such node
+//! gets a *private copy* of that file at its install path, and plans replace only the private copy. An
+//! operator can still replace the shared file and restart the database from it. A reboot could then start
+//! the outdated private copy on data that the newer binary has written. The daemon therefore overwrites the
+//! private copy with the running binary, which this file calls a *refresh*.
 
 use std::time::Duration;
 
@@ -28,14 +29,14 @@ const REFRESH_WAIT: Duration = Duration::from_secs(5);
 impl Executor {
     /// Stores a health probe as the latest one, and returns it.
     ///
-    /// If no plan is working on the node and the running binary differs from the private copy, this
-    /// also refreshes the copy and corrects the probe. `aegis-updates status` would otherwise advise a
-    /// roll to the outdated copy.
+    /// If no plan is working on the node and the running binary differs from the private copy, this also
+    /// attempts a refresh, and then updates the probe's `installed` digest. With the old digest,
+    /// `aegis-updates status` would advise a roll to the outdated private copy.
     pub(in crate::executor) async fn record_probe(&self, mut probe: HealthProbe) -> HealthProbe {
         self.latest.send_modify(|it| it.probe = Some(probe.clone()));
         let (running, installed) = (probe.database.digest, probe.database.installed);
         let runs_other_binary = running.is_some() && running != installed;
-        // Only a node with a shared file has a `follower`.
+        // `follower` is set only if the node was started from a shared file.
         if self.follower.is_some() && runs_other_binary && self.latest.borrow().is_idle() {
             // `follow_shared` calls `refresh_copy`. Its error can be ignored here, because a periodic
             // task repeats the call every second and logs any failure.
@@ -46,11 +47,13 @@ impl Executor {
         probe
     }
 
-    /// Copies the running binary over the private copy, if the database was started from the shared
-    /// file. `history` is the daemon's stored record of that file.
+    /// Overwrites the private copy with the running binary, if the database was started from the shared
+    /// file and no plan or action is in progress. `history` is the daemon's stored record of the shared
+    /// file.
     ///
-    /// If the running binary is older than the one that a plan has installed, copying it would undo the
-    /// upgrade. The private copy then stays, and an idle node returns `Problem::OlderStart`.
+    /// If the running binary is older than the one that a plan has installed, a refresh would undo that
+    /// upgrade, so the private copy stays. The function then returns `Problem::OlderStart`, unless the plan
+    /// failed before it started its binary, in which case the older binary is expected to run.
     pub(super) async fn refresh_copy(
         &self,
         history: &History,
@@ -72,9 +75,9 @@ impl Executor {
             Ok(Some(process)) if process.digest == running.digest => process.identity.pid,
             _ => return Ok(None),
         };
-        // Continue only if the process runs the shared file, or the process manager is configured to
-        // start that file. Both are checked, because a long-running wrapper script can still start the
-        // shared file after the configuration was pointed at the private copy.
+        // Continue only if the process runs the shared file, or the process manager is configured to start
+        // that file. The configuration alone is not enough: it may already name the private copy, while a
+        // wrapper script that was started earlier still restarts the database from the shared file.
         let shared = self.paths.install.shared();
         let runs_shared_file = shared.is_some_and(|it| proc::executes(pid, it));
         if !runs_shared_file && !self.needs().await?.starts_shared {
@@ -98,9 +101,9 @@ impl Executor {
 
 /// Returns the running binary, if its version is known.
 ///
-/// A starting database changes its data files before it can report a version, so the refresh must not
-/// wait for that report. If the process runs the shared file's last recorded content
-/// (`history.followed`), the version from that record is used.
+/// A database reports its version only once it has started, and by then it may have changed its data files.
+/// To allow an earlier refresh, this falls back to `history.followed`, the digest and version that were
+/// last recorded for the shared file, if the running process has that digest.
 fn running_binary(latest: &Latest, history: &History) -> Option<Binary> {
     let shared = history.followed.clone();
     let shared = shared.filter(|it| latest.running_digest() == Some(it.digest));

@@ -1,11 +1,12 @@
-//! The listener's HTTP client for the local database. While the database is down, the listener stores the
-//! SQL statements that its peers replicate. This client *replays* those statements afterwards. It also
-//! forwards requests and checks the database's health.
+//! The listener's HTTP client for the local database. The *listener* is a root process that accepts the SQL
+//! statements that peers replicate while the database restarts, and stores them in a queue. This HTTP
+//! client *replays* the queue to the database afterwards. It also forwards requests that the listener does
+//! not store, and checks the database's health.
 //!
-//! While the listener's firewall rules shut clients out (the *fence*), this client's connections must
-//! still pass. They therefore carry the socket mark `OWN_MARK`, which the rules recognize. They also come
-//! from `fence_source`, a reserved local address that is spared when the fence resets the clients'
-//! connections.
+//! During a restart, the listener's firewall rules shut the database's clients out (the *fence*), but
+//! connections from this module must still pass. They therefore carry the socket mark `OWN_MARK`, which the
+//! rules accept. A fence also resets open connections, except those from one reserved local address, so
+//! this module connects from that address, which `fence_source` returns.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -37,8 +38,8 @@ const RESPONSE_MAX: usize = 1 << 20;
 
 pub(crate) struct Upstream {
     database: SocketAddr,
-    /// Whether connections come from `fence_source`. False if clients are never shut out, or if the
-    /// host's own firewall blocks that address.
+    /// Whether connections come from `fence_source`. False if the listener is configured without a fence,
+    /// or if the host's own firewall blocks that address.
     uses_fence_source: AtomicBool,
     /// This listener has removed its firewall rules. See `retire`.
     is_retired: AtomicBool,
@@ -62,8 +63,8 @@ pub(crate) enum Delivery {
 /// The error for a request that got no response. It holds `InDoubt` if the database may have received the
 /// request, and `NotApplied` otherwise.
 ///
-/// If a forwarded request fails in this way, its sender's connection is closed, because any
-/// response would suggest that the database is running.
+/// If a request that the listener forwards fails in this way, the listener closes its sender's connection.
+/// Even an error response would suggest to the sender that the database is running.
 #[derive(Debug, thiserror::Error)]
 #[error("the database did not respond")]
 pub(crate) struct NoResponse(pub Delivery);
@@ -87,15 +88,16 @@ impl Upstream {
             .store(uses_fence_source, Ordering::Relaxed);
     }
 
-    /// Makes further connections without the mark and without `fence_source`. Called once this listener
-    /// has removed its rules. A later listener may raise a new fence, and this client must not write
-    /// through that.
+    /// Stops using `OWN_MARK` and `fence_source` for new connections. The listener calls this once it has
+    /// removed its firewall rules. The listener of a later restart may raise a new fence, and a marked
+    /// connection from this process would pass that fence and could change the data.
     pub(crate) fn retire(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
     }
 
-    /// Whether a connection succeeds if the kernel chooses its source address. If not, giving up a
-    /// blocked `fence_source` would not help.
+    /// Whether the database accepts a connection from the source address that the kernel chooses. If the
+    /// host's firewall blocks `fence_source`, the listener switches to that default address only if this
+    /// test passes.
     pub(crate) async fn accepts_default_source(&self) -> bool {
         let connect = async { own_socket(self.database.ip())?.connect(self.database).await };
         matches!(timeout(HEALTH_TIMEOUT, connect).await, Ok(Ok(_)))
@@ -143,7 +145,8 @@ impl Upstream {
             }
             StatusCode::SERVICE_UNAVAILABLE => Delivery::NotApplied,
             status if status.is_success() => {
-                // A successful response can still report a failed statement in its body.
+                // A 2xx response can still report a failed statement in its body. If the body cannot be
+                // read or parsed, the status decides, and the statement counts as applied.
                 let body = to_bytes(response.into_body(), RESPONSE_MAX);
                 let Ok(Ok(body)) = timeout(HEALTH_TIMEOUT, body).await else {
                     return Delivery::Applied;
@@ -159,15 +162,16 @@ impl Upstream {
 
     /// Returns the source address for a replay, which changes after each HTTP 429 (rate limited).
     ///
-    /// A server that ignores `X-Forwarded-For` allows each address 100 statements a minute. Two
-    /// peers may therefore add 200 to the queue while a replay from one address delivers 100, and
-    /// the node would never return to rotation.
+    /// If Aegis ignores `X-Forwarded-For`, it allows each source address 100 statements a minute. Two peers
+    /// could then add 200 statements a minute to the queue, while a replay from one address delivers only
+    /// 100. The queue would never empty, and the node would never return to rotation.
     ///
-    /// With IPv4, each change selects the next address. IPv6 has only one other local address, `::1`, so
-    /// the two alternate. Aegis trusts `X-Forwarded-For` from `::1` by default.
+    /// With IPv4, each change selects the next address after `fence_source`. With IPv6, the only other
+    /// local address is `::1`, so the replay alternates between the two. By default, Aegis honors
+    /// `X-Forwarded-For` from `::1`, which avoids the limit.
     ///
-    /// A fence resets connections from these other addresses, as it does those of clients. That cannot
-    /// interrupt a statement, because the listener begins a new fence only between two deliveries.
+    /// A new fence would reset a connection from any address but `fence_source`. That cannot interrupt a
+    /// replayed statement, because the listener begins a fence only between two statements.
     fn replay_source(&self) -> IpAddr {
         let changes = self.rate_limits.load(Ordering::Relaxed);
         match fence_source(self.database.ip()) {
@@ -214,7 +218,7 @@ impl Upstream {
     }
 }
 
-/// Returns a socket of this address's family that has the listener's mark.
+/// Returns an IPv4 or IPv6 socket, to match `address`, that carries `OWN_MARK` and so passes the fence.
 pub(super) fn own_socket(address: IpAddr) -> io::Result<TcpSocket> {
     let socket = match address {
         IpAddr::V4(_) => TcpSocket::new_v4()?,

@@ -1,7 +1,7 @@
-//! Keeps the secrets in Aegis's vault, and the settings of its shield (its request filter), across a
-//! restart, which erases both. The host *exports* them to an encrypted file, and *imports* them into
-//! the next process. The `Carry`, a record in the host's state, notes what was exported and whether its
-//! import is due.
+//! Preserves two things that Aegis forgets at a restart: the secrets in its vault, and the settings of its
+//! request filter, the *shield*. The host *exports* them to an encrypted file, and *imports* them into the
+//! next process. The `Carry`, a record in the host's state, notes what was exported. It also notes whether
+//! the import is *due*: the process that had the secrets has exited, and they are not yet restored.
 //!
 //! The secrets are exported at three moments, and at no other:
 //!
@@ -15,9 +15,9 @@
 //! vault returns no secret until an operator enters its passphrase.) The stop export also needs
 //! `database.export_at_shutdown`, and omits secrets that Aegis keeps in its own files.
 //!
-//! A crash, a SIGKILL and `pm2 restart` export nothing. The next process gets the last export if
-//! one is left, and any loss is reported. In a plan, `procedure::verify` imports. Otherwise
-//! `upkeep` does.
+//! A crash, a SIGKILL and `pm2 restart` export nothing. The next process then gets the last export, if that
+//! file still exists, and any loss is reported. During a plan, `procedure::verify` starts the import.
+//! Outside a plan, the `upkeep` module does.
 
 pub(crate) mod carried;
 pub(crate) mod encryption;
@@ -65,9 +65,10 @@ pub struct Secrets {
     state_file: Arc<StateFile>,
     /// Set if the secrets may also be written when systemd stops the database.
     stop_unit: Option<StopUnit>,
-    /// Why the last import failed, unless it was only interrupted.
+    /// Why the last import, or the last takeover of a stop export, failed. An import that was only
+    /// interrupted is not recorded here.
     last_refusal: Mutex<Option<DataError>>,
-    /// The error from the last `check_key`, if the export's key is lost.
+    /// Set by `check_key` if the key that decrypts the export is lost.
     lost_key: Mutex<Option<DataError>>,
     /// The names of the secrets that a restart has lost, for `doctor`.
     lost_names: LostNames,
@@ -120,13 +121,13 @@ impl Secrets {
         {
             unit.disarm();
         }
-        // This export replaces only a stop export that exists already. A stop export that appears later
-        // is newer than this one, and must stay.
+        // A stop export that exists now is older than this export, and is deleted at the end. One that the
+        // stop unit writes while this function runs is newer, and must stay.
         let replaces_stop_export = stop_export::path(helper).exists();
         let carry = state.records.carry();
-        // An export normally logs in again, to prove that the import will be able to log in too. A
-        // renewal reuses the session, because it can follow each change of the vault, and Aegis limits
-        // the rate of logins.
+        // An export normally logs in again, to prove that the import will be able to log in too. A renewal,
+        // which replaces an existing export while no restart is in progress, reuses the session instead,
+        // because renewals can be frequent and Aegis limits the rate of logins.
         let is_renewal = mode == ExportMode::Replace
             && state.records.restart().is_none()
             && !carry.export().is_empty();
@@ -135,9 +136,10 @@ impl Secrets {
             false => Login::Repeat,
         };
         let vault = read_vault(aegis, mode, login).await?;
-        // `Carried` is the content of an export file. If the earlier file's key is lost, the file is
-        // replaced only if its secrets are no longer needed. Otherwise it stays, and they are reported
-        // as unreadable. `vault.1` lists what the vault has not returned.
+        // Read the earlier export, which may hold secrets that the vault cannot supply now: their import is
+        // still due, or the vault has refused to return its secrets (`vault.1` lists such losses). If such
+        // an export cannot be decrypted because its key is lost, leave the file untouched and report its
+        // secrets as unreadable. An undecryptable export that is no longer needed counts as empty.
         let earlier = Carried::read(helper).await;
         let earlier = match Carried::or_obsolete(earlier, carry, &vault.1) {
             Err(why @ DataError::ExportKeyLost { .. }) => {
@@ -149,8 +151,8 @@ impl Secrets {
             return Ok(probe(aegis, vault).await);
         }
         let (carried, exported) = earlier.renew(aegis, vault, mode, carry).await?;
-        // If the process has exited, the responses may have come from its empty successor. They
-        // must not replace a good export.
+        // If the process has exited meanwhile, the data above may have come from a new process with an
+        // empty vault, and must not replace a good export.
         if !state.running().is_some_and(ProcessIdentity::is_running) {
             return Err(DataError::failed("the database exited during the export"));
         }
@@ -177,14 +179,15 @@ impl Secrets {
         if parts.secrets > 0 {
             let control = self.site.control();
             let fence = control.fence();
-            // Whether clients have been shut out since the import began, so that none can have
-            // written.
+            // Whether the same firewall rules (`fence`) have shut clients out since the import began. If
+            // so, no client can have changed a secret.
             let is_fenced = || fence.is_some() && control.fence() == fence;
             let mut progress = self.import_progress(state).await;
             let import = aegis.import_secrets(&carried.secrets, &mut progress, is_fenced);
             imported = match import.await {
-                // After a reboot, an application may set a secret before its import. The newer
-                // value stays, and the exported one is saved for an operator.
+                // The export came from the stop unit, as at a reboot, so clients were not shut out and may
+                // have set a secret before its import. The client's value stays in the vault, and the
+                // exported value (`replaced`) is saved to a file for an operator.
                 Ok(replaced) if state.records.carry().is_from_stop() => {
                     let values = [&carried.replaced, &replaced];
                     keep_replaced(&self.site.helper, &self.key(), values).await
@@ -194,9 +197,9 @@ impl Secrets {
             // Record the result now, because the leader must learn of a sealed vault before it updates
             // the next node.
             self.record_import_result(&imported);
-            // Return any error now, except for a sealed vault during a planned restart. Such a node may
-            // return to rotation while it is sealed, so the shield's settings are imported before that
-            // error is returned.
+            // An error normally ends the import here. The exception is a sealed vault during a planned
+            // restart, because the node may serve clients again before the vault is unsealed. The shield's
+            // settings are then still imported, and the last line returns the error.
             if imported != Err(DataError::sealed()) || state.records.restart().is_none() {
                 imported.clone()?;
             }
@@ -239,8 +242,8 @@ impl Secrets {
         carried::remove(paths(&self.site.helper)).await
     }
 
-    /// Takes over the stop export, if there is one, so that it is imported like an export that the
-    /// daemon has made.
+    /// If there is a stop export and the process that it came from has exited, moves it into the daemon's
+    /// own export file, from which it is later imported. A failure is remembered for `import_problem`.
     pub(super) async fn adopt_stop_export(
         &self,
         state: &mut StateGuard<'_>,
@@ -255,8 +258,10 @@ impl Secrets {
         *self.last_refusal.locked() = refusal.cloned();
     }
 
-    /// Checks that the export can be decrypted, so that `aegis-updates status` reports a lost key
-    /// before an import needs it. Also refreshes `lost_names` and `login`, which `add_status` reports.
+    /// Refreshes the three results that `aegis-updates status` reports: whether the export's key is lost
+    /// (`lost_key`), whether the names of lost secrets are on record (`lost_names`), and whether the
+    /// database refuses the login (`login`). An operator thus learns of a lost key before an import needs
+    /// it.
     async fn check_key(&self) {
         let failure = Carried::read(&self.site.helper).await.err();
         let lost_key = failure.filter(|why| matches!(why, DataError::ExportKeyLost { .. }));
@@ -311,7 +316,8 @@ impl Secrets {
         self.import_refusal() == Some(DataError::sealed())
     }
 
-    /// Returns why the database has refused an import that is still due.
+    /// Returns why the last import failed, but only while secrets still await an import, either in the
+    /// export file or in a stop export.
     fn import_refusal(&self) -> Option<DataError> {
         let why = self.last_refusal.locked().clone()?;
         let state = self.state_file.published()?;
@@ -320,7 +326,8 @@ impl Secrets {
         (is_due || stop_export::path(&self.site.helper).exists()).then_some(why)
     }
 
-    /// Whether the database is healthy, and has been unsealed if the last import met a sealed vault.
+    /// Whether an import is worth trying: the database is healthy and, if a sealed vault failed the last
+    /// import, no longer reports its vault as sealed.
     async fn can_import(&self) -> bool {
         if !self.site.adapter.health().await.healthy {
             return false;
@@ -333,8 +340,9 @@ impl Secrets {
     }
 }
 
-/// Describes an export whose import is overdue, for `doctor`. Any other export is a normal part of a
-/// plan or a drain, and the daemon deletes it afterwards.
+/// Returns a message for `doctor` if an export exists whose import is due although no planned restart is in
+/// progress, or if the host's state cannot be read. Any other export is a normal part of a plan or a drain,
+/// and the daemon deletes it afterwards.
 pub async fn remaining_export(helper: &Helper) -> Option<String> {
     let path = paths(helper).into_iter().find(|path| path.exists())?;
     let records = State::load(helper).await.ok().map(|it| it.records);
@@ -348,7 +356,8 @@ pub async fn remaining_export(helper: &Helper) -> Option<String> {
     })
 }
 
-/// Returns an export that may hold the only copy of some secrets, because no process has them yet.
+/// Returns the path of an export that may hold the only copy of some secrets. A stop export always counts.
+/// The daemon's own export counts unless the host's state shows that a running process has its secrets.
 pub async fn unimported_export(helper: &Helper) -> Option<PathBuf> {
     let from_stop = stop_export::path(helper);
     if from_stop.exists() {
@@ -366,9 +375,10 @@ fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
     aegis::written_unix_ms(inspector(data_dir)?)
 }
 
-/// Reads from the vault's files in `data_dir` when a process last stored secrets, or stored an empty
-/// vault. `run` identifies the running process. Fails if the daemon's systemd sandbox hides the
-/// directory.
+/// Returns when a database process last wrote the vault's files in `data_dir`, either with secrets or as an
+/// empty vault. Callers use these times to tell whether the secrets have changed since an export. `run`
+/// identifies the running process, and is only copied into the result. Fails if the daemon's systemd
+/// sandbox hides the directory.
 pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryState> {
     let inspect = inspector(data_dir)?;
     Ok(MemoryState {
@@ -378,8 +388,9 @@ pub(super) fn memory_in(data_dir: &Path, run: Option<Run>) -> io::Result<MemoryS
     })
 }
 
-/// Whether this daemon was already running at `at_unix_ms`. Before the daemon started, any number of
-/// database processes may have run, so an older file cannot be attributed to one of them.
+/// Whether this daemon was already running at `at_unix_ms`, the time at which the vault's file was emptied.
+/// If not, the daemon cannot know which database process emptied the file, so `memory_in` ignores that
+/// time.
 pub(super) fn is_witnessed(at_unix_ms: &u64) -> bool {
     let own = ProcessIdentity::from_pid(std::process::id()).and_then(run_of);
     own.is_some_and(|it| it.started_unix_ms <= *at_unix_ms)

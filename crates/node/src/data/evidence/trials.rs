@@ -1,12 +1,14 @@
-//! Chooses which binaries a trial runs, and in which order.
+//! Chooses which binaries a trial runs, and in which order. The data decision (`decision::decide`) uses the
+//! results to judge whether starting a binary would lose data.
 //!
 //! A *trial* starts database binaries, one after the other, on one scratch copy of the data, and
 //! counts the records that each reads. The counts of one binary are a *reading*. The *target* is the
 //! binary that the node is to run, and the *writer* is the one that wrote the files. A *model* is a kind
 //! of data, such as `sql`.
 //!
-//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
-//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+//! The decision performs no I/O, and sees only the `Facts` that the host has gathered. An `ask_` function
+//! returns a trial's result from those facts. If the trial has not run yet, the function returns
+//! `Stop::Ask`: the host then runs the trial, and repeats the whole decision.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +32,8 @@ pub(crate) struct TargetTrial<'a> {
     pub torn: &'a BTreeSet<String>,
 }
 
-/// Whether the trial also predicts a rollback, by running the writer after the target. It does so
-/// in the rehearsal of an update, while the node still serves.
+/// Whether the trial also predicts a rollback, by running the writer after the target. It does so only in
+/// the rehearsal (the trials that run while the node still serves) of an update to a different binary.
 pub(crate) fn forecasts_rollback(facts: &Facts) -> bool {
     facts.is_rehearsal() && !facts.task.is_rollback && facts.task.target != facts.writer
 }
@@ -47,8 +49,8 @@ pub(crate) fn compares_values(facts: &Facts) -> bool {
         && !facts.task.policy.recovery
 }
 
-/// Asks for the *pair trial*, which runs the writer, and then the target on the files that the writer
-/// saved. Both hash the models that can be hashed.
+/// Asks for the *pair trial*, which compares what the two binaries read from the same data. It runs the
+/// writer, and then the target on the files that the writer saved. Both hash the models that can be hashed.
 pub(crate) fn ask_for_pair_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
     let mut trial = Trial::new(&facts.files(), &[facts.writer, facts.task.target]);
     trial.digests.clone_from(&facts.layout.hashable);
@@ -67,12 +69,14 @@ pub(crate) fn ask_for_pair_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop>
     })
 }
 
-/// Asks for a trial that shows what the target reads from the node's files, and for a rollback's
-/// prediction if `forecasts_rollback`. The target runs first, unless the pair trial can be reused.
+/// Asks for a trial that shows what the target reads from the node's files. If `forecasts_rollback` is
+/// true, the writer runs after the target. The target runs first, unless the pair trial can be reused.
 pub(crate) fn ask_for_target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Stop> {
-    // Comparing values needs the pair trial anyway, so reuse it if the writer started and left the files
-    // intact for the target. `is_intact` judges that by the last verified counts, which apply only if no
-    // unverified binary has run since (`Verified`).
+    // If values are compared, the pair trial must run anyway, so reusing it saves a trial. But in the pair
+    // trial the writer runs first, and might damage the files before the target reads them. The result is
+    // therefore reused only if the writer started and its reading shows no damage. That test relies on the
+    // counts from the node's last successful data check, which are valid only if no unchecked binary has
+    // run on the files since (`Situation::Verified`).
     let is_verified = facts.situation == Situation::Verified;
     if forecasts_rollback(facts) && compares_values(facts) && is_verified {
         let pair = ask_for_pair_trial(facts)?;
@@ -92,8 +96,9 @@ pub(crate) fn ask_for_target_trial(facts: &Facts) -> Result<TargetTrial<'_>, Sto
     })
 }
 
-/// Whether a reading shows no damage to the files since the data was last verified. A model that is
-/// held in memory may end with its process, so its absence is no damage.
+/// Whether `reading` shows no damage compared with `facts.earlier`, the reading from the node's last
+/// successful data check. Models that exist only in memory are ignored, because a trial starts a new
+/// process, which is expected to lack them.
 fn is_intact(facts: &Facts, reading: &Reading) -> bool {
     let last_verified = facts.earlier.clone().unwrap_or_default();
     let damage = last_verified.damaged_by(reading);

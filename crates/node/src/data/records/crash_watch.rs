@@ -6,8 +6,12 @@
 //! hold. The host therefore *follows* each run: it stores a *reading*, the record counts of each
 //! *model* (kind of data, such as `sql`), and compares the next run with that reading.
 //!
-//! `Records` is the stored state of the data checks, and contains the `CrashWatch`. Its *outbox* holds
-//! the findings that are waiting to be reported to the cluster.
+//! A planned restart also makes a copy of the data directory, *the restart's copy*. If the new run crashes
+//! and loses a model, an operator can restore the model from that copy, so this module also decides how
+//! long the copy is kept.
+//!
+//! `Records` is the stored state of the data checks, and contains the `CrashWatch`. Its *outbox* holds the
+//! *findings* (losses and warnings) that are waiting to be reported to the cluster.
 //!
 //! ```text
 //! a restart is verified, or       the run exits:          the next run is counted
@@ -29,19 +33,18 @@ use super::Records;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CrashWatch {
-    /// The copy of the data directory that the last planned restart made. It can restore what a crash
-    /// loses.
+    /// The restart's copy. `None` if there is none, or if it has been deleted.
     copy: Option<CopyId>,
     /// The models that have records in that copy.
     in_copy: BTreeSet<String>,
-    /// No rollback can use `copy`. It is kept only in case of a crash, until the restart's plan has
-    /// ended.
+    /// No rollback can use `copy`, so it would normally have been deleted. It is kept until the restart's
+    /// plan has ended, in case the new run crashes.
     is_copy_unusable: bool,
     /// The restart's plan has ended and left the node healthy, or no plan started this run.
     #[serde(default)]
     has_plan_ended: bool,
-    /// The last reading of the models that are stored in files. It is empty until a run has been
-    /// counted.
+    /// What the database held when it was last counted, for the models that are stored in files. It is
+    /// empty until a run has been counted.
     held: Reading,
     held_at_unix_ms: u64,
     /// The run that `held` describes. `None` from that run's exit until the next run is counted.
@@ -49,10 +52,12 @@ pub struct CrashWatch {
     /// That run's binary, if it is known.
     #[serde(default)]
     binary: Option<Digest>,
-    /// A run has exited outside a planned restart. The flag stays set until the plan ends, so that a
-    /// plan reports `Finding::UnsavedExit` only once. Outside a plan, the next reading clears it.
+    /// A run has exited, and no planned restart stopped it. During a plan, the flag stays set until the
+    /// plan ends, so that the plan gets only one warning about it (`Finding::UnsavedExit`). Outside a plan,
+    /// the next reading clears the flag.
     has_crashed: bool,
-    /// What the inspections since the exit have found, such as the models with torn files.
+    /// What the host has found in the data files since the run exited, such as the models with torn files.
+    /// The host may inspect the files several times before the next run is counted.
     #[serde(default, skip_serializing_if = "ExitFiles::is_empty")]
     files: ExitFiles,
 }
@@ -97,7 +102,8 @@ impl CrashWatch {
         self.run
     }
 
-    /// Whether the run has exited, and its successor has not been counted yet.
+    /// Whether the followed run has exited, and the next run has not yet been counted and compared with
+    /// `held`.
     pub(crate) const fn is_comparison_due(&self) -> bool {
         self.run.is_none()
     }
@@ -140,8 +146,8 @@ impl Records {
         self.crash_watch = watch;
     }
 
-    /// Records that the restart's plan has ended. Returns the restart's copy if it was kept only for
-    /// that plan, so that the caller can delete it.
+    /// Records that the restart's plan has ended, and clears `has_crashed`. Returns the restart's copy if
+    /// it was kept only until then (`is_copy_unusable`), so that the caller can delete it.
     pub(crate) fn record_plan_end(&mut self) -> Option<CopyId> {
         let watch = self.crash_watch.as_mut()?;
         watch.has_plan_ended = true;
@@ -150,9 +156,9 @@ impl Records {
         watch.copy.clone().filter(|_| is_unusable)
     }
 
-    /// Marks `copy`, which no rollback can use, to be kept until the plan ends, because a crash may
-    /// still need it. Returns false, and does nothing, unless it is the copy of the last planned
-    /// restart.
+    /// Called before the deletion of a `copy` that no rollback can use. If it is the restart's copy, a
+    /// crash may still need it, so this marks it to be kept until the plan ends, and returns true. For any
+    /// other copy it does nothing, and returns false.
     pub(crate) fn keep_while_watching(&mut self, copy: &CopyId) -> bool {
         let watch = self.crash_watch.as_mut();
         let Some(watch) = watch.filter(|it| it.copy.as_ref() == Some(copy)) else {
@@ -173,9 +179,9 @@ impl Records {
 
     /// Records that the followed run has exited, which makes a comparison due.
     ///
-    /// A copy normally expires after seven days. An exit during the plan restarts that period for the
-    /// restart's copy, and the first such exit is reported. A later exit does not extend the period,
-    /// because a nightly restart would then keep the copy forever.
+    /// If the restart's plan has not ended, the first exit also adds the warning `Finding::UnsavedExit`,
+    /// and every exit protects the restart's copy for another seven days, the normal lifetime of a copy. An
+    /// exit after the plan does neither, because a nightly restart would otherwise keep the copy forever.
     pub(super) fn record_run_exit(&mut self, unix_ms: u64) {
         let Some(watch) = &mut self.crash_watch else {
             return;
@@ -194,7 +200,8 @@ impl Records {
         }
     }
 
-    /// Records an inspection of the files, and the loss of each model that is newly found torn.
+    /// Stores what an inspection of the data files found after an exit. Reports a loss for each model with
+    /// torn files, unless an earlier inspection has already found that model.
     pub(crate) fn record_exit_files(&mut self, files: ExitFiles) {
         let Some(watch) = &mut self.crash_watch else {
             return;
@@ -222,8 +229,8 @@ impl Records {
         self.outbox.add_findings(findings);
     }
 
-    /// Stores a new reading, of the same run or of its successor, and clears the results of the file
-    /// inspections.
+    /// Stores a new reading, of the same run or of the next one, and clears the results of the file
+    /// inspections. Also clears `has_crashed` if the plan has ended.
     pub(crate) fn record_run_reading(&mut self, reading: RunReading) {
         if let Some(watch) = &mut self.crash_watch {
             watch.held = reading.held;
@@ -236,7 +243,7 @@ impl Records {
     }
 
     /// Stops offering a copy from which to restore `model`. Called when the model has been restored, or
-    /// has had a later loss.
+    /// when a newer loss of the model has replaced the one for which the copy was offered.
     pub(crate) fn forget_restorable(&mut self, model: &str) {
         self.restorable.remove(model);
     }

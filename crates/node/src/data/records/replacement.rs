@@ -8,7 +8,9 @@
 //! - The *writer* is the binary that was last seen running on the data.
 //! - A *trial* runs a binary on a private copy of the data.
 //!
-//! `procedure::replacement` finds the skipped files, and `status` reports them until the finding ends:
+//! `Records` is the host's stored state for the data checks, and contains the finding.
+//! `procedure::replacement` detects the skipped files, and `aegis-updates status` reports them until the
+//! finding ends:
 //!
 //! | A finding ends when | Result |
 //! |---|---|
@@ -32,9 +34,9 @@ pub(crate) type ModelFiles = BTreeMap<String, BTreeSet<String>>;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Replacement {
-    /// The reader. `None` means that the writer (`Records::writer`) is also the reader. The two can
-    /// differ, because even the preview of a plan records the running binary as the writer, whether or
-    /// not that binary reads all the data.
+    /// The reader. `None` means that the writer (`Records::writer`) is also the reader. The reader needs
+    /// its own field because the host records any running binary as the writer, even during the preview of
+    /// a plan, without checking that the binary reads all the data.
     reader: Option<Digest>,
     unread: Option<Unread>,
 }
@@ -48,10 +50,12 @@ struct Unread {
     files: ModelFiles,
 }
 
-/// Returns the files that were skipped in `reading`, but not in the trusted reading `reference`.
+/// Returns the files that were skipped in `reading`, but not in `reference`, a reading by a binary that is
+/// trusted to read all the data.
 ///
-/// A file that both readings skipped was already damaged. A model that the binary of `reading` does not
-/// support is ignored if `reference` has no records in it.
+/// A file that both binaries skipped was already damaged, so the new binary is not at fault. If the new
+/// binary does not support a model at all (`lacks`) and `reference` has no records in that model, its files
+/// are left out too, because they hold no data.
 pub(crate) fn newly_skipped(reference: &Reading, reading: &Reading) -> ModelFiles {
     let skipped = |model: &String| {
         let is_unused = reading.lacks(model) && reference.total_with_expiring(model) == Some(0);
@@ -76,8 +80,8 @@ impl Records {
     }
 
     /// Whether the host must check for skipped files: the running or the installed binary is not the
-    /// reader, or a finding is open. A planned restart has its own checks, and an uncountable database
-    /// allows none.
+    /// reader, or a finding is open. Returns false during a planned restart, which has its own checks, and
+    /// for a database whose API cannot count records (`is_uncountable`), which yields no reading to check.
     pub(crate) fn needs_replacement_check(&self, running: Digest, installed: Digest) -> bool {
         let is_unchanged = self.reader() == Some(running) && installed == running;
         let has_finding = self.replacement.unread.is_some();
@@ -97,7 +101,8 @@ impl Records {
         unread.has_started.then_some(&unread.files)
     }
 
-    /// Records what the running binary cannot read. If that is nothing, it becomes the reader.
+    /// Replaces the finding with the `files` that the running `binary` skips. If it skips none, the finding
+    /// ends and `binary` becomes the reader.
     pub(crate) fn record_running(&mut self, binary: Digest, files: ModelFiles) {
         if files.is_empty() {
             self.replacement.reader = Some(binary);
@@ -105,7 +110,8 @@ impl Records {
         self.record_unread(binary, true, files);
     }
 
-    /// Records what a binary that has not started cannot read.
+    /// Replaces the finding with the `files` that an installed `binary` skipped in a trial, before it has
+    /// run on the live files. If it skipped none, the finding ends.
     pub(crate) fn record_installed(&mut self, binary: Digest, files: ModelFiles) {
         self.record_unread(binary, false, files);
     }
@@ -126,9 +132,11 @@ impl Records {
         }
     }
 
-    /// Updates the finding with a `reading` of the running `binary`, and drops the files that the binary
-    /// does not skip. If the same binary skipped such a file before, it cannot have learned to read it.
-    /// The file was therefore overwritten or removed, which is reported as a loss.
+    /// Updates the finding with a `reading` of the running `binary`. Files that `binary` does not skip
+    /// leave the finding, and the remaining files are attributed to `binary`.
+    ///
+    /// If the finding was already about `binary`, a file that it no longer skips is reported as a loss. The
+    /// same binary cannot have learned to read the file, so the file must have been overwritten or removed.
     pub(crate) fn review_unread(&mut self, binary: Digest, reading: &Reading) {
         // If the finding is about another binary that is installed but has not started, this reading does
         // not affect it.
@@ -140,8 +148,9 @@ impl Records {
         if self.reader() == Some(binary) {
             return;
         }
-        // If the finding comes only from a trial, clients may have deleted the file's data before the
-        // binary started. The cause of the loss is then unknown.
+        // Choose the cause for any loss that is reported below. If the binary is known to have skipped the
+        // live file, its start caused the loss. If it skipped the file only in a trial, clients may have
+        // deleted that data before the binary started, so the cause is unknown.
         let cause = match unread.has_started {
             true => LossCause::Restart,
             false => LossCause::Unexplained,
@@ -162,9 +171,9 @@ impl Records {
 
     /// Updates the finding once the planned restart `ended` has verified `binary`.
     ///
-    /// That verification compares only the records that the stopped binary could read, so it proves
-    /// nothing about the files that were skipped before the restart. They stay in the finding, unless the
-    /// operator has accepted the loss of their model.
+    /// A planned restart compares the record counts from before and after it. A file that the stopped
+    /// binary skipped was missing from the first count, so that comparison proves nothing about it. Such
+    /// files stay in the finding, unless the operator has accepted the loss of their model.
     pub(super) fn settle_replacement(&mut self, ended: &Restart, binary: Digest) {
         let replacement = &mut self.replacement;
         if let Some(unread) = &mut replacement.unread {

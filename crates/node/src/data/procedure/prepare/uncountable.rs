@@ -1,11 +1,14 @@
-//! The steps before the stop for an *uncountable* database: one whose API cannot count its records.
+//! Prepares the restart of an *uncountable* database: one whose API cannot count its records.
 //!
-//! Its data cannot be compared before and after a restart, so the data checks are off. One job remains.
-//! If the update was made with `roll --back-up-data`, its rollback restores that copy of the whole data
-//! directory, and the operator must accept the loss of all later writes.
+//! Such a database's data cannot be compared before and after a restart, so the data checks are off. One
+//! job remains. `roll --back-up-data` copies the whole data directory during an update, and the rollback of
+//! that update restores the copy. All writes since the copy are then lost, so the operator must accept that
+//! loss.
 //!
-//! A *task* is the update, restart or rollback that is being prepared. `self.records` is the stored state
-//! of the data checks, which includes a record of the restart in progress.
+//! A *task* is the update, restart or rollback that is being prepared. `self.records` is the host's stored
+//! state for the data checks. It includes an entry for the restart in progress, which a failed attempt can
+//! leave behind. If that attempt was interrupted while it restored a copy, the entry marks the data files
+//! as *half restored*: a mix of the copy and the newer files.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +24,12 @@ use crate::data::procedure::questions::run_trial;
 use crate::data::procedure::step::Step;
 
 impl<H: DataHost> Step<'_, H> {
-    /// Checks whether the database is uncountable, and records that if so. Otherwise it refuses the task.
+    /// Records that the database is uncountable, if a second trial confirms it. Otherwise refuses the task.
     ///
-    /// The caller has run a *trial*, which starts the old and new binaries on a scratch copy, and that
-    /// trial could not count. The new release alone may be the cause, and such a release must not turn the
-    /// checks off. This function therefore runs `verified_alone`, a trial of only the last verified binary.
+    /// A *trial* starts binaries on a scratch copy of the data and counts the records. The caller's trial
+    /// could not count, but it included the new release, which alone may be the cause. A faulty release
+    /// must not turn the checks off. This function therefore runs `verified_alone`, a trial of only the
+    /// binary that the node is known to work with.
     pub(super) async fn confirm_uncountable(
         &mut self,
         task: &DataTask,
@@ -34,13 +38,14 @@ impl<H: DataHost> Step<'_, H> {
         match run_trial(self.host, task, verified_alone).await {
             Err(DataError::NotCountable) => self.records.record_countable(false),
             Err(why) => return Err(Objection::NotRehearsed(why)),
-            // The verified binary can count, so another binary caused the failure.
+            // The binary in `verified_alone` can count, so the new release caused the failure.
             Ok(_) => return Err(Objection::NotRehearsed(DataError::NotCountable)),
         }
         Ok(())
     }
 
-    /// Finds out, while the node serves, whether the task would be refused.
+    /// Runs before the drain, so that a task that `copy_to_restore` refuses fails while the node still
+    /// serves.
     pub(super) async fn rehearse_uncountable(
         &mut self,
         task: &DataTask,
@@ -56,14 +61,15 @@ impl<H: DataHost> Step<'_, H> {
         task: &DataTask,
     ) -> Result<Prepared, Objection> {
         let Some(copy) = self.copy_to_restore(task).await? else {
-            // Forget any earlier attempt at this restart, because there are no counts to compare. If that
-            // attempt left the files half restored, they cannot be repaired: `require_repair` would have
-            // refused this task if the copy for the repair still existed.
+            // There is nothing to restore or to compare, so delete the entry of any earlier attempt. If
+            // that entry says "half restored", the files can no longer be repaired anyway: an earlier check
+            // (`require_repair`) lets such a task through only if the partly restored copy is gone.
             self.records.drop_restart();
             return Ok(Prepared::default());
         };
-        // Forget an earlier attempt here too, unless it left the files half restored. That fact must stay
-        // recorded until the new restore begins, because this task may still be cancelled before the stop.
+        // Delete the entry of an earlier attempt, unless it says "half restored". This task may still be
+        // cancelled before its own restore begins, and the host must then still know that the files are
+        // mixed.
         if !self.records.is_half_restored() {
             self.records.drop_restart();
         }
@@ -79,26 +85,29 @@ impl<H: DataHost> Step<'_, H> {
     }
 
     /// Returns the `--back-up-data` copy that the task restores, if any. Fails if the operator has not
-    /// accepted the resulting loss, or if the disk lacks room. Also fails if the task restores single kinds
-    /// of data (*models*), because the host does not know which of this database's files belong to which
-    /// model.
+    /// accepted the resulting loss, or if the disk lacks room. Also fails if the task has `--restore-copy`,
+    /// which restores selected kinds of data (*models*), because the host does not know which of this
+    /// database's files belong to which model.
     async fn copy_to_restore(&mut self, task: &DataTask) -> Result<Option<CopyId>, Objection> {
-        // An operator's new task replaces the stored refusal of an earlier rollback.
+        // The host stores why it last refused a rollback. If an operator has requested this task, that
+        // reason is outdated, so forget it.
         self.records.supersede_refusal(task);
         let copies = match task.is_rollback && task.policy.restore_copy.is_none() {
             true => self.host.copies().await?,
             false => Vec::new(),
         };
         match choose_restore(task, &copies) {
-            // A normal rollback would restore the models that its binary cannot read, which takes counts to
-            // find.
+            // `UnreadableModels` is a rollback without a `--back-up-data` copy. It would restore the models
+            // that the old binary cannot read. Only record counts can identify those, so here it restores
+            // nothing.
             RestoreChoice::Nothing | RestoreChoice::UnreadableModels => Ok(None),
             RestoreChoice::NamedModels(_) => Err(Objection::NothingToRestore {
                 restorable: BTreeSet::new(),
             }),
             RestoreChoice::WholeCopy(copy) => {
                 require_consent(task)?;
-                // The files that the restore replaces are copied first.
+                // The host saves the current files before the restore replaces them, so the disk needs room
+                // for one more copy.
                 self.check_room(1, None).await?;
                 Ok(Some(copy))
             }
@@ -106,12 +115,12 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Refuses the restore unless the operator has passed `--accept-loss other-files`. For this database, that
-/// option covers every file. It is always required, because nothing shows whether clients have written
-/// since the copy.
+/// Refuses the restore unless the operator has passed `--accept-loss other-files`. That name stands for the
+/// files that belong to no known model, which here means every file. The option is required even if nothing
+/// would be lost, because without counts the host cannot tell whether clients have written since the copy.
 ///
-/// An automatic rollback (`recovery`) is exempt, because the host requests one only if no client can have
-/// written since the copy. `host_machine::data_loss::rollback_loses_writes` checks that.
+/// An automatic rollback (`recovery`) needs no such option. The host starts one only if it has established
+/// in `host_machine::data_loss::rollback_loses_writes` that no client can have written since the copy.
 fn require_consent(task: &DataTask) -> Result<(), Objection> {
     if !task.policy.recovery
         && let Err(consent) = Consent::check_model(&task.policy, OTHER_FILES)
