@@ -2,11 +2,15 @@
 //!
 //! - `stage` downloads and verifies a release.
 //! - `prepare` writes a copy of the new binary next to the install path.
-//! - `back_up` saves the current binary for a rollback, and `check_backup` verifies a saved one.
+//! - `back_up` saves the current binary for a rollback.
 //! - `swap` renames the prepared copy over the install path.
+//! - Before a rollback, `stage_rollback` verifies the saved binary and prepares it in the same way.
 //!
-//! The *install path* is the file from which the database starts. `pin_root` also stores the release
-//! repository's *root metadata*, which lists the keys that may sign releases.
+//! The *install path* is the file from which the database starts. Some hosts instead keep each release in
+//! its own *release directory*, unpacked from an archive, and switch a symbolic link to install it.
+//!
+//! Apart from these actions, `pin_root` stores the release repository's *root metadata*, which lists the
+//! keys that may sign releases.
 
 use std::path::PathBuf;
 
@@ -53,7 +57,8 @@ impl Executor {
         timeout: Millis,
         cancel: &CancellationToken,
     ) -> Result<EffectOutput, Failure> {
-        // Stop any download that began ahead of the plan, because this function now fetches the release.
+        // The host may already be downloading an upcoming release in the background. Stop that download,
+        // because this function now fetches the release.
         self.cancel_prefetch();
         let release_fetcher = self.fetcher();
         let signed = release_fetcher.verify_release(target, running).await?;
@@ -67,8 +72,8 @@ impl Executor {
             signed,
             timeout,
         );
-        // A download can take half an hour, so it can be cancelled. That wastes nothing, because no
-        // attempt resumes a partial download.
+        // A download can take half an hour, so stop it as soon as its result is no longer needed. A later
+        // attempt starts the download from the beginning.
         let fetched = cancel.run_until_cancelled(fetched).await;
         let fetched = fetched.unwrap_or_else(|| Err(Failure::cancelled()))?;
         let binary_path = match archive_digest {
@@ -156,7 +161,7 @@ impl Executor {
     /// Checks that this host has an intact copy of the binary to roll back to. If not, fetches the binary
     /// from another member.
     async fn check_backup(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
-        // This host installs release directories behind a symbolic link.
+        // On a host with release directories, the old binary is in its release's directory.
         if self.paths.install.link().is_some() {
             return self.check_unpacked(digest).await;
         }
@@ -283,8 +288,8 @@ impl Executor {
     {
         let locked_work = async {
             let prepared_guard = self.prepared_binary.clone().lock_owned().await;
-            // A spawned task keeps running if this future is dropped. It counts as background work only
-            // if the caller does.
+            // A spawned task keeps running if this future is dropped. It does not inherit the low priority
+            // of a background caller, so pass that priority on.
             let is_background = background::is_background_task();
             tokio::spawn(background::scope(is_background, work(prepared_guard))).await
         };
@@ -295,9 +300,9 @@ impl Executor {
         }
     }
 
-    /// Renames the prepared binary over the install path. The binary is installed without execute
-    /// permission if `locked` is set, or if data must be copied or restored before it starts. The process
-    /// manager then cannot start it too early.
+    /// Renames the prepared binary over the install path. `locked` asks for the start lock: the binary is
+    /// installed without execute permission, so that the process manager cannot start it too early. The
+    /// start lock is also applied if data must be copied or restored before this binary starts.
     ///
     /// `not_after_ms` is the expiry of the restart permit, the leader's time-limited permission to
     /// restart this node. It is `None` for a revert, which abandons the update, reinstalls the old
@@ -334,7 +339,8 @@ impl Executor {
                 ),
             ));
         };
-        // `has_permit` tells `awaits_data` whether this is a revert, which keeps the current data.
+        // A swap without a permit is a revert. A revert keeps the current data, so its binary need not wait
+        // for the restore of a data-directory copy.
         let has_permit = not_after_ms.is_some();
         let awaits_data = self.awaits_data(*digest, has_permit).await;
         prepared_file

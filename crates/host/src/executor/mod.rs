@@ -11,9 +11,9 @@
 //! - The *fence* is the set of firewall rules that keeps clients away from the database during a
 //!   restart. The listener process owns them.
 //! - The *service* is the process manager's configuration of the database, such as a systemd unit.
-//! - A *shared binary* is one file from which several nodes of this host were started. A plan moves each
-//!   node to a private copy, and the daemons keep the shared file on the highest version that its nodes
-//!   run.
+//! - A *shared binary* is one file from which several nodes of this host were started. So that they can be
+//!   updated one at a time, a plan points each node's service at a *private copy* of that file. The daemons
+//!   also update the shared file itself, to the highest version that those nodes run.
 //!
 //! This file defines `Executor`, dispatches the actions and triggers the periodic housekeeping. The
 //! driver (the host's event loop) calls it through `HostEffects`. The submodules implement the actions
@@ -85,6 +85,7 @@ use crate::cluster_link::ClusterLink;
 use crate::protection::{Protector, reboot};
 use crate::supervisor::{LeaderGuard, RoleRecorder};
 
+/// The pause between two attempts of `after_update` to update the shared binary.
 const SHARED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Performs actions on this host's files, the database's process and the database's API.
@@ -103,12 +104,13 @@ pub struct Executor {
     lock: ExecutorLock,
     digests: Arc<DigestCache>,
     crashes: crashes::CrashTracker,
-    /// Moves the database's own leader role to another node before a restart.
+    /// Some databases elect a leader among their own nodes, independently of the daemons' Raft leader. This
+    /// moves that role to another node before a restart.
     handovers: handover::Handovers,
     /// Records whether the database leads its replication group. `leader_guard` reads that record.
     role_recorder: RoleRecorder,
-    /// Delays the start of a database that crashed as its group's leader, because its followers would
-    /// replace their newer data with its own.
+    /// Delays the start of a database that crashed as its group's leader. If it came back as the leader,
+    /// its followers would replace their newer data with its older data.
     leader_guard: Mutex<LeaderGuard>,
     /// The copy of the new binary that waits next to the install path, if this daemon has verified it.
     /// The mutex also serializes all work on that copy and on the installed binary.
@@ -121,15 +123,17 @@ pub struct Executor {
     prefetch: std::sync::Mutex<fetching::PrefetchTask>,
     /// Whether the ledger allows client traffic. The ledger is saved before each action starts.
     is_in_rotation: AtomicBool,
-    /// Set before a drain if the fence will make clients wait instead of refusing them. Holds the
-    /// plan's ID, and whether a configured hook controls a load balancer. `needless_waits` reads it.
+    /// Set before a drain if the fence will make clients wait instead of refusing them. Holds the plan's
+    /// ID, and whether a hook (a command that the operator has configured) controls a load balancer.
+    /// `needless_waits` reads it.
     clients_wait_in: watch::Sender<Option<(PlanId, bool)>>,
     /// The latest ledger and health probe.
     latest: watch::Sender<latest::Latest>,
     /// Held while the service's configuration is changed.
     service_lock: Mutex<()>,
-    /// Whether a plan has pointed PM2's saved process list at the private copy, while the running PM2
-    /// still starts the shared binary. Reported in the node's status.
+    /// PM2 has a process list in memory, and a saved one that it loads at boot. This is true if a plan has
+    /// pointed the saved list at the private copy, while the list in memory still names the shared binary.
+    /// Reported in the node's status.
     has_saved_list_edit: AtomicBool,
     /// Why a reboot may leave the database down, with the remedy. Reported in the node's status.
     boot_warning: watch::Sender<Option<String>>,
@@ -137,7 +141,7 @@ pub struct Executor {
     dependents_lock: Mutex<()>,
     /// Keeps the shared binary up to date. `None` if this node shares no binary.
     follower: Option<shared_binary::Follower>,
-    /// See `with_statement_check`.
+    /// Whether the host reads the database's counters of failed statements.
     watches_statements: bool,
 }
 
@@ -227,8 +231,9 @@ impl Executor {
         }
     }
 
-    /// Checks before the download that this host supports everything that the plan needs: its named
-    /// hooks, the handover of in-flight work and a data-directory copy.
+    /// Checks before the download that this host supports everything that the plan needs: the named
+    /// `hooks`, passing the database's sessions to its next process (`hands_over_work`), and copying the
+    /// data directory (`copy_data`).
     async fn check_capabilities(
         &self,
         hooks: &[HookName],
@@ -300,18 +305,19 @@ impl Executor {
                     self.check_can_restore(backup).await?;
                     self.check_restore_consent(*digest).await?;
                 }
-                // If data must be restored before the start, the service must be able to keep the
-                // database stopped, so check it now. Any other rollback must not be blocked by its
-                // service: it can keep the database stopped by removing the binary's execute
-                // permission.
+                // A rollback may restore all data, from a database backup or from a copy of the whole data
+                // directory. The process manager must not start the database meanwhile, so check now that
+                // the service allows keeping it stopped. Any other rollback skips the check, which could
+                // only block it: removing the binary's execute permission is enough there.
                 if restore.is_some() || self.has_whole_copy(*digest).await {
                     self.check_service().await?;
                 }
                 self.stage_rollback(digest).await
             }
             Effect::Drain { hooks, timeout } => {
-                // A drain that precedes a restart repeats the preparations of `before_drain`, and
-                // reports a failure. An operator's drain needs none.
+                // A drain that precedes a restart prepares the service and the shared binary again.
+                // `before_drain` has already tried that, but only a failure here is reported. An operator's
+                // drain restarts nothing, so it needs no preparation.
                 if self.latest.borrow().updating_to().is_some() {
                     self.prepare_service(false).await?;
                     self.prepare_shared().await;
@@ -366,8 +372,9 @@ impl Executor {
                 steps_aside,
                 timeout,
             } => {
-                // `steps_aside` marks a rollback's last attempt to start. That attempt runs without the
-                // fence, in case the firewall rules are what keeps the database from starting.
+                // If the database does not start even in a rollback, the firewall rules may be the cause.
+                // The host then makes a last attempt (`steps_aside`), before which `step_aside` removes the
+                // rules.
                 if *steps_aside {
                     self.step_aside(*digest).await;
                 }
@@ -382,8 +389,9 @@ impl Executor {
                     self.start(digest, *launch_config, *timeout).await
                 };
                 let started = start.await;
-                // If the start has failed without the rules, resume storing the peers' replicated
-                // writes. After a successful start, `start` has already done so.
+                // If that last attempt has failed, `step_back` makes the listener store the peers'
+                // replicated writes again. If the attempt has succeeded, `start` has already done that.
+                // After an ordinary start, the call does nothing.
                 self.step_back(false).await;
                 started
             }
@@ -427,8 +435,8 @@ impl HostEffects for Executor {
         Box::pin(async move { background::scope(is_background, work).await })
     }
 
-    /// Probes the database. It also passes the result to the hang detection and the leader guard, and
-    /// adds the state of a leadership handover.
+    /// Probes the database, and adds the progress of a leadership handover to the result. The result is
+    /// also used to detect a hung database, and to record the database's role for `leader_guard`.
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {
         Box::pin(async move {
             let probe = self.probe_database(drained, timeout).await;
@@ -443,8 +451,9 @@ impl HostEffects for Executor {
         })
     }
 
-    /// Builds the health sample for the leader. It also runs an after-start hook that a killed daemon
-    /// has missed, and advances a leadership handover.
+    /// Builds the health sample for the Raft leader, and advances a handover of the database's leader role.
+    /// If the previous daemon was killed before it ran the hook that follows a start of the database, this
+    /// also runs that hook.
     fn sample<'a>(
         &'a self,
         ledger: &'a Ledger,
@@ -468,6 +477,7 @@ impl HostEffects for Executor {
         })
     }
 
+    /// Reads how many SQL statements Aegis has run, and how many of them have failed.
     fn statements(&self, may_log_in: bool) -> BoxFuture<'_, Result<Counters, Unread>> {
         match &*self.adapter {
             Adapter::Aegis(aegis) if self.watches_statements => {
@@ -477,10 +487,12 @@ impl HostEffects for Executor {
         }
     }
 
+    /// Asks the database again to drain, because some databases end a drain automatically.
     fn renew_drain(&self) -> BoxFuture<'_, Result<(), AdapterError>> {
         Box::pin(async move { self.adapter.drain(&self.link.peers()).await })
     }
 
+    /// Prepares the service, the listener and the shared binary for a restart, while the node still serves.
     fn before_drain(&self) -> BoxFuture<'_, Result<(), Failure>> {
         // An operator's drain restarts nothing.
         if self.latest.borrow().updating_to().is_none() {
@@ -496,8 +508,9 @@ impl HostEffects for Executor {
         })
     }
 
-    /// Returns the waits for load balancers that this host can skip. It skips none unless
-    /// `before_drain` has found that clients will wait at the fence in the active plan.
+    /// An update normally waits for load balancers and clients to react to a drain, so that no request
+    /// fails. Returns the waits that this host can skip. It skips none unless `before_drain` has found that
+    /// the fence will make clients wait during the active plan.
     fn needless_waits(&self) -> &'static [BalancerWait] {
         let active_plan = self.link.active_plan().map(|plan| plan.id);
         let clients_wait_in = *self.clients_wait_in.borrow();
@@ -515,6 +528,7 @@ impl HostEffects for Executor {
         }
     }
 
+    /// If the shared binary is due to be updated, waits until that is done or has failed.
     fn after_update(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             while self.follow_shared().await == Ok(true) {
@@ -523,6 +537,8 @@ impl HostEffects for Executor {
         })
     }
 
+    /// Refreshes `boot_warning`, updates the shared binary if that is due, and removes what a finished plan
+    /// has added to the service.
     fn maintain_service(&self) -> BoxFuture<'_, Result<(), DataError>> {
         Box::pin(async move {
             self.boot_warning
@@ -548,10 +564,11 @@ impl HostEffects for Executor {
             if let Some(protector) = &self.protector {
                 protector.maintain().await;
             }
-            // Record that the database's current settings work, once it is healthy with them.
+            // Once the restarted database is healthy, record that its arguments and environment work.
             self.settle_settings().await;
             // After a failed restart, let clients in if the fence no longer protects any data.
             self.review_fence().await;
+            // Start the units that depend on the database, if its restart has stopped them.
             self.start_dependents().await?;
             self.process.ensure_manager_running().await
         })

@@ -2,7 +2,8 @@
 //! a rollback.
 //!
 //! On a host that sets `database.release_link`, each release has its own *release directory*, and that
-//! symbolic link points to the installed one. Any other host installs only the binary.
+//! symbolic link points to the installed one. A release there is either an archive of the directory or a
+//! single binary. A host without that setting installs only the binary.
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,7 +28,8 @@ impl Executor {
     /// - The new release is a single binary, but the installed one has other files, which would then be
     ///   missing.
     /// - The release is signed, but its signature is for another archive.
-    /// - The database's working directory is in the release directory, which an update exchanges.
+    /// - The database's working directory is inside the installed release directory. The update switches to
+    ///   another directory, so the files that the database has written would be left behind.
     pub(super) async fn archive_to_unpack(
         &self,
         url: &str,

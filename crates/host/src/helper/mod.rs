@@ -17,16 +17,16 @@
 //! | `Listen` | `listener` | Delivers the peers' writes to the database | No |
 //! | All others | | None. They inspect the host, or change a service or a binary | No |
 //!
-//! Any job that changes the copies first finishes a restore that was interrupted, if there is one
-//! (`Location::store`). It can therefore change live files too.
+//! A *restore* puts files from a copy back into the live data. If a restore was interrupted, the next job
+//! that changes the copies finishes it first. Such a job can therefore change live files too.
 //!
 //! A helper can outlive its daemon, and the next daemon may start the database. Two rules keep such a
 //! leftover helper from changing files that are in use again:
 //!
 //! - The jobs that lock the copies run one at a time (`lock_copies`).
-//! - A job is cancelled once its file is deleted or its daemon has exited (`is_wanted`). A file job
-//!   then does not start, a trial stops, and an unfinished copy is discarded. A restore that has
-//!   started runs to its end under the lock.
+//! - A job is cancelled once its job file is deleted or its daemon has exited (`is_wanted`). A `Files` job
+//!   then does not start, a trial stops, and an unfinished copy is discarded. A restore that has started
+//!   runs to its end under the lock.
 
 mod conversion;
 pub(crate) mod file_jobs;
@@ -63,8 +63,9 @@ use crate::shared_binary::replace::{Part, Replacement};
 
 /// The work of one helper process.
 ///
-/// The helper runs from the installed aegis-updates binary. After an upgrade of that binary, an older
-/// daemon writes the job files until it restarts. A new field therefore needs a default for one release.
+/// The helper runs from the installed aegis-updates binary. After an upgrade of that binary, the old daemon
+/// keeps writing job files until it restarts. A new field therefore needs a default, so that the new helper
+/// can read those files.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
     /// Checks that namespaces can be created.
@@ -102,7 +103,7 @@ pub enum Job {
     /// sandbox hides the unit's environment file. The fields are the unit's name, and the arguments and
     /// environment with which the database was last started.
     ReadUnit(String, Box<Launch>),
-    /// Checks that a new data directory is empty and writable.
+    /// Checks that a directory which is to become the database's data directory is empty and writable.
     InspectNewDirectory(Location),
 }
 
@@ -147,7 +148,8 @@ pub fn read(path: &Path) -> Result<Job> {
 /// Runs `job`, and writes its `Result<_, DataError>` next to the job file at `path`. A job's failure is
 /// part of that result, so an error here means that there is no result.
 ///
-/// A trial runs this program a second time inside its new namespaces. `isolated` is set in that second run.
+/// For a trial, the helper creates the sandbox's namespaces and starts a second helper process inside them.
+/// `isolated` is true in that second process.
 pub async fn execute(
     job: Job,
     path: &Path,
@@ -158,8 +160,8 @@ pub async fn execute(
     let (directory, probe) = (files::parent(path), adapter.probe_arguments());
     let still_wanted = || is_wanted(path);
     let result = match job {
-        // The next two jobs write no result file. The inner run of a trial reports through stdout, and the
-        // listener through the files of `listener::Control`.
+        // The next two jobs write no result file. A trial's second process reports through stdout, and the
+        // listener through its own state files, which the daemon polls.
         Job::Trial(trial) if isolated => {
             return trial_steps::run_isolated(&trial, adapter, install).await;
         }
@@ -225,7 +227,8 @@ fn encode(result: Result<impl Serialize, DataError>) -> Value {
     serde_json::to_value(result).unwrap_or_default()
 }
 
-/// Encodes the result of a job with another error type, whose message becomes `DataError::failed`.
+/// Like `encode`, for a result whose error is not a `DataError`. The error's message is wrapped in
+/// `DataError::failed`.
 fn encode_as_failed(result: Result<impl Serialize, impl std::fmt::Display>) -> Value {
     encode(result.map_err(|error| DataError::failed(format!("{error:#}"))))
 }

@@ -16,12 +16,13 @@ use crate::helper::listener::{Control, ListenerSettings};
 /// How often the daemon polls the listener's state. The interval is short, because clients are often shut
 /// out until the daemon sees the change.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(3);
-/// How long the listener may take to start, and to let the clients' requests in flight finish.
+/// How long the daemon waits for the listener to start. Before a restart, this includes the time in which
+/// the listener lets the clients' running requests finish.
 pub(super) const START_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Waits until `is_done` returns true for the listener's state. If no listener is running, has the root
-/// helper start one with `settings`, at most once in each call. `site` gives access to this host's helper
-/// and to the listener's files.
+/// Waits until `is_done` returns true for the listener's state. If no listener is running, this starts one
+/// with `settings`, at most once in each call. The listener changes firewall rules, so it runs as a job of
+/// the privileged root helper. `site` gives access to that helper and to the listener's files.
 ///
 /// Fails if the listener reports an error, or after `timeout`.
 pub(super) async fn await_listener(

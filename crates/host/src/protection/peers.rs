@@ -24,8 +24,8 @@ use crate::helper::Job;
 use crate::helper::file_jobs::FileJob;
 use crate::helper::listener::ListenerSettings;
 
-/// The total time that Aegis pauses between its attempts to send a write to one peer, plus a margin for
-/// it to turn to the next peer.
+/// If Aegis cannot send a write to a peer, it pauses and retries. This is the sum of those pauses for one
+/// peer, plus a margin for Aegis to move on to the next peer.
 const RETRY_PAUSES: Duration = Duration::from_millis(700);
 /// How long Aegis waits for a peer's response.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,7 +41,8 @@ pub(super) fn replication_targets(state: &State) -> Vec<String> {
 /// Waits until the database has sent its last writes to its peers. Aegis sends a write only after it
 /// has responded to the client, and a stop abandons the writes that it has not sent.
 ///
-/// Aegis does not report its pending writes, so the time to wait is inferred from its process:
+/// Aegis does not report its pending writes, so this function polls the state of its process. The time
+/// limits count from the start of the call:
 ///
 /// | The database | The wait ends |
 /// |---|---|
@@ -50,7 +51,8 @@ pub(super) fn replication_targets(state: &State) -> Vec<String> {
 /// | Is idle | At once |
 pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
     let (targets, began) = (replication_targets(state), Instant::now());
-    // `restart_coverage` holds the listener's settings, and is set only during a planned restart.
+    // The wait needs the database's port from `restart_coverage`, which is set only during a planned
+    // restart. There is nothing to wait for if the database sends its writes to no peer.
     let coverage = state.restart_coverage.as_ref();
     let Some(coverage) = coverage.filter(|_| !targets.is_empty()) else {
         return;
@@ -65,8 +67,8 @@ pub(super) async fn await_outgoing_writes(site: &Site, state: &State) {
     let (pid, port) = (process.pid, coverage.listener.database.port());
     loop {
         let limit = run_blocking(move || {
-            // Check for a busy thread both before and after the sockets, because a write can move from
-            // one state to the other in between.
+            // Check for a busy thread both before and after checking the sockets. In between, a write can
+            // move from a busy thread to a socket or back, and would otherwise be missed.
             let was_computing = is_computing(pid);
             if has_outgoing_connection(pid, port) {
                 ATTEMPT_TIMEOUT
@@ -92,9 +94,10 @@ pub(crate) async fn local_settings(
     let database = resolve_one(address).await?;
     let bind = launch.and_then(|launch| CommandLine::of(launch).host);
     let bind = bind.unwrap_or(database.ip()).to_canonical();
-    // The listener's firewall rules must still admit the daemon, which they recognize by its source
-    // address on the loopback interface. Clients can therefore be shut out only if the daemon reaches
-    // the database at a local address that is not IPv4-mapped, in an IP family that the database binds.
+    // `refuses_clients` states whether the listener can shut clients out. Its firewall rules must still
+    // admit the daemon, which they recognize by its source address on the loopback interface. That works
+    // only if the daemon reaches the database at an address that is in an IP family which the database
+    // binds, is not IPv4-mapped, and is local.
     let refuses_clients = (bind.is_ipv4() == database.is_ipv4() || bind == Ipv6Addr::UNSPECIFIED)
         && database.ip() == database.ip().to_canonical()
         && is_local_address(database.ip());
@@ -125,12 +128,12 @@ fn has_outgoing_connection(pid: u32, own_port: u16) -> bool {
     proc::holds_any_socket(pid, &inodes)
 }
 
-/// Whether peers can replicate to this node. `last_seen` is the previous result, and it stands if the
-/// database does not respond.
+/// Asks the database whether it accepts replicated writes from peers. If so, it needs a listener during its
+/// restart. `last_seen` is the previous result, which is returned if the database does not respond.
 ///
-/// If `last_seen` is true, the query has a short time limit, because a timeout leaves the node
-/// protected. If it is false, a timeout could leave a replicating node without a listener, so the query
-/// gets its full time.
+/// If `last_seen` is true, the query has a short time limit, because the node gets a listener even after a
+/// timeout. If it is false, giving up early could leave a replicating node without a listener, so only the
+/// HTTP client's usual timeout applies.
 pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
     let accepts = site.adapter.accepts_replication();
     match last_seen {
@@ -139,9 +142,9 @@ pub(super) async fn replicates(site: &Site, last_seen: bool) -> bool {
     }
 }
 
-/// Returns the digest of this database's SQL files, or `None` if there is none. A peer that was down
-/// compares it with the digest from before its outage. If they are equal, that peer has missed no write
-/// from this database.
+/// Returns the digest of this database's SQL files, or `None` if the database is not Aegis or the files
+/// cannot be found or read. A peer requests this digest after an outage, and compares it with the value
+/// from before. If the two are equal, that peer has missed no write from this database.
 pub(crate) async fn own_sql_digest(site: &Site, launch: &Launch) -> Option<Digest> {
     site.adapter.as_aegis().ok()?;
     let job = Job::Files(site.location_of(Some(launch))?, FileJob::SqlDigest);

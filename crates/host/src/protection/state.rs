@@ -25,26 +25,27 @@ const LAUNCHES_KEPT: usize = 4;
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct State {
-    /// What the pure decisions in the `node` crate remember, such as record counts and the progress of
-    /// a restart.
+    /// The state of the data checks' decision logic, which is in the `node` crate. It includes the
+    /// database's last counts and the progress of a restart.
     pub records: Records,
-    /// The settings that protect the planned restart in progress. They are set before the listener
-    /// starts to store writes, and stay unchanged until the replay has ended.
+    /// The listener's settings and the row counts for the planned restart in progress, if any. They are set
+    /// before the listener starts to store statements, and stay unchanged until the replay has ended.
     #[serde(rename = "hold")]
     pub restart_coverage: Option<Coverage>,
     /// When the planned restart began to make clients wait: the boot's ID, and the milliseconds since
     /// that boot.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub held_since: Option<(Digest, u64)>,
-    /// The database has started only after the host removed the listener's firewall rules, which is a
-    /// rollback's last resort. The rules, and not the release, are then the likely cause of the
-    /// failure.
+    /// If the database does not start even in a rollback, the host removes the listener's firewall rules
+    /// and tries once more. This is true if that attempt succeeded. The host then reports the rules, and
+    /// not the release, as the cause of the failed starts.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_stepped_aside: bool,
-    /// The arguments and environment with which each recent binary was started, with the newest last.
+    /// For each recent binary, its digest and its *launch*: the arguments and environment with which it was
+    /// started. The newest entry is last.
     pub launches: Vec<(Digest, Launch)>,
-    /// The restrictions that the process manager was last seen to put on the database. A test run of a
-    /// new binary repeats them.
+    /// The restrictions under which the process manager was last seen to run the database. A trial of a new
+    /// binary runs under the same restrictions.
     pub confinement: Confinement,
     /// Whether peers were last seen to replicate writes to this node.
     pub replicates: bool,
@@ -53,23 +54,23 @@ pub(crate) struct State {
     /// The expected durations of this node's restart and rollback.
     #[serde(skip_serializing_if = "Forecasts::is_empty")]
     pub(super) forecasts: Forecasts,
-    /// The previous daemon shut down cleanly, and this daemon has not yet seen the database running. If
-    /// the host rebooted in between, the reboot was therefore orderly, and not a power failure.
+    /// True from a clean shutdown of the daemon until the next daemon sees the database running. If that
+    /// daemon finds that the host has rebooted, this flag tells an orderly reboot from a power failure.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) was_daemon_stopped: bool,
-    /// How long the stored statements that were never replayed have been kept, so that they can expire.
+    /// Statements that could not be replayed are kept for a limited time. This tracks their age, and is
     /// `None` if there are none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) statement_age: Option<StatementAge>,
 }
 
-/// What the host needs to protect a node's replicated writes: the settings to start a listener with,
-/// and the row counts for finding missed writes. A listener is not necessarily running.
+/// What the host needs to keep a node from missing its peers' writes: the settings to start a listener
+/// with, and the row counts that reveal missed writes. It can exist while no listener is running.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Coverage {
     pub listener: crate::helper::listener::ListenerSettings,
-    /// By how many rows each table differed from each peer's when the protection began. Only a later
-    /// change of that difference indicates missed writes.
+    /// For each table and peer, the difference between this node's row count and the peer's when this value
+    /// was created. Nodes may differ already, so only a later change indicates missed writes.
     pub row_gaps: RowGaps,
 }
 

@@ -41,11 +41,12 @@ pub enum DataError {
     /// This host lacks a permission, a tool or a file.
     #[error("{detail}")]
     Unavailable { detail: String },
-    /// No consistent copy could be made of the running database's files.
+    /// The running database kept writing to the model's files, so no consistent copy could be made.
     #[error("the files of {model} kept changing while they were copied")]
     Torn { model: String },
-    /// The live database has records of this model, but the same binary finds none in a copy of its
-    /// files. The host may be copying the wrong directory, or the records are not saved.
+    /// The running database has records of this model, but the same binary finds none in a copy of the data
+    /// directory. The host may be copying the wrong directory, or the database may hold the records only in
+    /// memory.
     #[error("the running binary reads no {model} from a copy of its own files")]
     Blind { model: String },
     #[error(
@@ -60,28 +61,33 @@ pub enum DataError {
 /// A step of the data checks was called in a state that does not allow it. This is a bug in the
 /// caller.
 ///
-/// The last four variants concern the secrets, which the database holds only in memory. The host
-/// exports them from one process and imports them into the next (see `carry`).
+/// The first four variants concern a restart, in which the host decides which files to copy or restore,
+/// does so while the database is down, and then starts a binary.
+///
+/// The last four concern the secrets, which the database holds only in memory. The host exports them from
+/// one process and imports them into the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum WrongState {
     #[error("no restart is in progress")]
     NoRestart,
-    /// The host has recorded no decision on what to copy and restore while the database is down.
+    /// The step needs the host's decision on which files to copy or restore, but none is recorded.
     #[error("no decision is pending")]
     NoDecision,
     #[error("no binary has been started")]
     NotStarted,
-    /// The restart has no copy of the files that the last verified binary left.
+    /// The step needs the copy of the data as it was before the restart, but none is recorded.
     #[error("the restart has no copy")]
     NoOriginCopy,
     #[error("no process is known to hold the secrets")]
     NoHolder,
-    /// The caller tried to end an inquiry into whether secrets were lost, but none is open.
+    /// If a process exits and the host cannot tell whether secrets were lost with it, the host opens an
+    /// *inquiry* to find out. The caller tried to end an inquiry, but none is open.
     #[error("no loss of secrets is in doubt")]
     NoInquiry,
     #[error("no import is due")]
     NoImportDue,
-    /// The secrets of a process that has exited must first be imported, or their loss must be settled.
+    /// The caller tried to resume normal operation or to discard the export too early. The secrets of a
+    /// process that has exited have yet to be imported, or the inquiry about them is still open.
     #[error("the secrets of an earlier process are still due")]
     MemoryOwed,
 }
@@ -109,8 +115,8 @@ impl DataError {
         )
     }
 
-    /// Whether the attempt was cut short by a temporary error. A `BadResponse` is not an
-    /// interruption, because the database has processed the request and refused it.
+    /// Whether a temporary error kept the attempt from completing. A `BadResponse` may be temporary too,
+    /// but that attempt did complete: the database received the request and responded.
     pub const fn is_interruption(&self) -> bool {
         self.may_pass() && !matches!(self, Self::BadResponse { .. })
     }
@@ -130,6 +136,8 @@ impl DataError {
         Self::BadResponse { detail }
     }
 
+    /// Returns the error for a copy of the data that can no longer be used. The host stops using (*sets
+    /// aside*) copies that another user could have changed.
     pub fn missing_copy(copy: &CopyId) -> Self {
         Self::unavailable(format!(
             "copy {copy} was deleted, or set aside after a change of its owner"

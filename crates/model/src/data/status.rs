@@ -2,9 +2,15 @@
 //! repair, and the losses that have happened without consent.
 //!
 //! A *model* is a kind of data, such as `sql` or `vault` (the secrets). An operator *consents* to a
-//! model's loss with `--accept-loss`. *Replicated writes* are the SQL writes that peers send to the node.
-//! While the database is down, the host keeps them in a *write store* and applies them later. A table is
-//! *level* if it has as many rows as on the peers, and a *gap* is a difference in that number.
+//! model's loss with `--accept-loss`. Without that consent, the host refuses a rollback that would lose
+//! data, and `DataStatus` reports why.
+//!
+//! The database forgets its secrets at a restart, so the host logs in, *exports* them from the old process
+//! and imports them into the new one.
+//!
+//! *Replicated writes* are the SQL writes that peers send to the node. While the database is down, the host
+//! keeps them in a *write store* and applies them later. A table is *level* if it has as many rows as on
+//! the peers, and a *gap* is a difference in that number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -50,9 +56,9 @@ pub struct DataStatus {
 }
 
 impl DataStatus {
-    /// Whether the node has no data problem that a rollback could repair. The fields that this ignores
-    /// describe an earlier loss, the progress of a check or a refused login, and a rollback changes none
-    /// of those.
+    /// Whether the node has no missing or unreadable data, no refused rollback and no loss that the cluster
+    /// has yet to record. The five fields that are copied below are ignored. They describe an earlier loss,
+    /// the progress of a check or a refused login, and a rollback would repair none of those.
     pub fn is_clear(&self) -> bool {
         let clear = Self {
             table_gaps: self.table_gaps.clone(),
@@ -141,8 +147,8 @@ impl LostData {
         }
     }
 
-    /// Whether the host has evidence of the loss. Otherwise it is only possible, and every message
-    /// must say so.
+    /// Whether the host has evidence that data was lost. If not, the loss is only possible, and messages
+    /// must describe it as possible.
     pub const fn is_certain(&self) -> bool {
         match self.cause {
             LossCause::Restart | LossCause::StoreFull => true,

@@ -1,10 +1,13 @@
 //! Ends the host's *work*, its progress on the current intent, with a failure. Chooses the failure's class
 //! and writes its message.
 //!
-//! The class tells the leader what went wrong. `HealthGateFailed` and `LauncherActivationFailed` (the
-//! database did not start) blame the release, and can quarantine it, which blocks further rolls of it.
-//! If the daemon itself or changed settings may be the cause, this module reports `RejoinFailed` or
-//! `ApplyFailed` instead, which quarantine nothing.
+//! The class tells the leader what went wrong. Two classes blame the release: `HealthGateFailed` (the
+//! database did not become healthy) and `LauncherActivationFailed` (it did not start). They can
+//! *quarantine* the release, which blocks further rolls of it.
+//!
+//! The cause may instead be the host, or *changed settings*: new arguments or environment variables with
+//! which the database was started. This module then reports `RejoinFailed` or `ApplyFailed`, which
+//! quarantine nothing.
 //!
 //! The *commit point* is the rename of the new binary into place.
 
@@ -32,8 +35,8 @@ pub(super) fn fail(
     if let Some(flow) = fence::step_aside(context, step, class) {
         return flow;
     }
-    // If the previous binary fails to start just as the release did, report that the release is not at
-    // fault.
+    // Remember if an update's release has failed to start. If the previous binary then fails to start in
+    // the rollback too, this call reports that the host is at fault, and not the release.
     fence::compare_failed_starts(context, step, class);
     let detail = detail.into();
     let (reported, detail) = match suspect_settings(context, class) {
@@ -46,7 +49,8 @@ pub(super) fn fail(
         detail: add_log_hint(context, class, detail),
     };
     if context.work().is_some_and(|work| work.past_commit_point) {
-        // The outlook tells the leader that the host will try to recover from the failure automatically.
+        // After a failed rollback, the host may reinstall the binary that ran before it. Tell the leader
+        // so, along with the failure.
         let outlook = will_fall_back(context, class).then_some(Outlook::FallsBack);
         reports::report_answer(context, answer);
         reports::attach_outlook(context, outlook);
@@ -66,13 +70,15 @@ fn suspect_settings(context: &StepContext, class: Class) -> Option<(String, Clas
         Class::LauncherActivationFailed => Class::ApplyFailed,
         _ => return None,
     };
-    // A rollback or a restart plan quarantines nothing anyway, so it keeps its original class.
+    // A rollback, or a plan that only restarts the same binary, never quarantines a release. Its class
+    // therefore need not change.
     let can_quarantine = !work.is_rollback() && !work.intent.restart;
     Some((settings, if can_quarantine { blameless } else { class }))
 }
 
-/// Whether the database failed to start or to become healthy. False while the restore of a database backup
-/// is incomplete (`awaiting_restore`), because the host has then never started the database.
+/// Whether the database failed to start or to become healthy. A rollback may have to restore a database
+/// backup before the start. While that is incomplete (`awaiting_restore`), this returns false, because the
+/// host has not tried to start the database.
 fn has_process_failed(context: &StepContext, class: Class) -> bool {
     matches!(
         class,
@@ -90,8 +96,8 @@ fn will_fall_back(context: &StepContext, class: Class) -> bool {
     has_process_failed(context, class) && !probe.responds() && has_working_binary
 }
 
-/// If the database failed to start or to become healthy, adds what the host does next, the cause of
-/// the exit and a pointer to the database's log.
+/// If the database failed to start or to become healthy, extends the message `detail` with what the host
+/// does next, why the process exited and where the database's log is.
 fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     let manager = match &context.memory.probe {
         Some(probe) if has_process_failed(context, class) => &probe.manager,
@@ -101,8 +107,8 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     if will_fall_back(context, class) {
         parts.push("the host will try to reinstall the binary that worked".to_owned());
     }
-    // Add the process manager's description of the exit. If the start itself failed, `detail` already has a
-    // newer one.
+    // Add the process manager's description of the last exit, as of the latest probe. Skip it after a
+    // failed start, because `detail` then already describes a more recent exit.
     if class == Class::HealthGateFailed {
         parts.extend(manager.failure.clone());
     }
@@ -112,8 +118,12 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
     parts.join("; ")
 }
 
-/// Fails the work because an effect failed. A full disk overrides `class`, because it is the more useful
-/// diagnosis. If the fault lies with the daemon or its host (`is_own`), the release is not quarantined.
+/// Fails the work because an effect (an action on the host) has failed. A full disk overrides `class`,
+/// because it is the more useful diagnosis. If the fault lies with the daemon or its host (`is_own`), the
+/// release is not quarantined.
+///
+/// After a timeout, the message names the flag that allows more time. After a refusal by the data checks,
+/// this also reports the options that override it.
 pub(super) fn fail_with_effect_error(
     context: &mut StepContext,
     step: Step,
@@ -151,8 +161,8 @@ fn report_required_options(context: &mut StepContext, failure: &Failure) {
     }
 }
 
-/// Returns the command-line flag that sets the timeout of this step, if there is one. `part` is the
-/// substep, which tells the stop of a restart from its start.
+/// Returns the command-line flag that sets the timeout of this step, if there is one. `Restarting` has one
+/// timeout for the stop and one for the start, and `part` shows which of the two was running.
 fn timeout_flag(step: Step, part: Part) -> Option<&'static str> {
     match step {
         Step::Staging => Some("--staging-deadline"),

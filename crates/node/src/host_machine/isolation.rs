@@ -26,8 +26,10 @@ use super::input::HealthProbe;
 use super::ledger::{EffectOwner, IsolatedRecovery, Phase, Work};
 use super::{data_checks, data_loss, exit_rollback, fallback, probes, restore, revert, swap};
 
-/// Makes one recovery transition. Returns `None` if none is needed and the normal work should continue. A
-/// restore that has begun comes first, and so does its reversal if the database has recovered meanwhile.
+/// Makes one recovery transition. Returns `None` if none is needed and the normal work should continue.
+///
+/// A restore that has begun is continued before anything else. If the database recovers in the middle of a
+/// restore, the host instead puts the running binary back (`Undoing`), which has the same priority.
 pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
     match context.ledger.recovery {
         Some(IsolatedRecovery::Restoring { part, digest }) => {
@@ -43,8 +45,9 @@ pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
             | IsolatedRecovery::Restored,
         ) => {}
     }
-    // These two apply with or without a quorum. `fallback` reinstalls the newer binary if a rollback's
-    // target does not start. `exit_rollback` runs a rollback that had to wait for the process to exit.
+    // Two other modules restore a binary with or without a quorum. `fallback` reinstalls the newer binary
+    // if a rollback's target does not start. `exit_rollback` handles a rollback that was refused because
+    // stopping the database would lose data in its memory: it rolls back once that process has exited.
     if let Some(flow) = fallback::drive(context).or_else(|| exit_rollback::drive(context)) {
         return Some(flow);
     }
@@ -66,7 +69,7 @@ fn drive_isolated(context: &mut StepContext) -> Option<Flow> {
     match context.ledger.work.clone() {
         // An operator drained the node for maintenance, so leave it alone.
         Some(work) if work.is_drained() => None,
-        // Work past its commit point and a revert run to their end, even without a quorum.
+        // Work that is past its commit point, or is being reverted, runs to its end even without a quorum.
         Some(work) if work.must_finish() => None,
         // Abandon the update and return the node to rotation. The leader can grant it again.
         Some(work) if keeps_out_of_rotation(context, &work) => Some(revert::revert_and_answer(
@@ -87,8 +90,9 @@ fn keeps_out_of_rotation(context: &StepContext, work: &Work) -> bool {
 
 /// Whether a host may stop its database without a permit from the leader.
 ///
-/// A database that responds may hold a vote or serve reads. It is stopped only if it is unhealthy after
-/// a failed update, because the leader then counts the node as unavailable already.
+/// A database that does not respond may always be stopped. One that responds may still serve reads, or
+/// count towards the database's own quorum. It is stopped only if it is unhealthy after a failed update,
+/// because the leader then counts the node as unavailable already.
 pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
     if !probe.responds() {
         return true;
@@ -96,7 +100,8 @@ pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
     // `replication` is set for a database that has its own replication group. The partition that isolates
     // the host also makes such a database unhealthy, so its bad health proves nothing.
     let may_be_partitioned = probe.replication.is_some();
-    // A serving database that only refuses the daemon's probes is not known to be unhealthy.
+    // A database that refuses the daemon's probes, for example over a bad login, may still serve its
+    // clients. It is not known to be unhealthy.
     let is_known_unhealthy = !probe.database.healthy && !probes::serves_unobserved(context, probe);
     context.ledger.has_failed_after_commit_point() && is_known_unhealthy && !may_be_partitioned
 }
@@ -107,7 +112,7 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
         return None;
     }
     match context.ledger.recovery {
-        // Starting either binary would be unsafe.
+        // Neither binary is safe to start: the other nodes' version is unknown, or the data is incomplete.
         _ if is_in_unresolved_hard_fork(context) || awaits_restore(context, probe) => None,
         // A database with its own replication group may not respond until it reaches its peers, and they
         // may no longer accept the previous version. It is therefore only started, and never restored.
@@ -133,13 +138,14 @@ fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Fl
             let target = rollback_target(context);
             timed_out.then(|| restore::begin_restore(context, probe, target))
         }
-        // The database recovered during an earlier restore. Begin a new recovery only if it is down, or
-        // has been unhealthy for as long as a start may take. Otherwise the binary could be swapped back
-        // and forth.
+        // `Healed` means that the host abandoned a restore because the database recovered. Begin a new
+        // recovery only if the database is down, or has been unhealthy for as long as a start may take.
+        // Otherwise each brief relapse would swap the binary again.
         Some(IsolatedRecovery::Healed) if probe.is_down() || is_persistently_unhealthy(context) => {
             context.ledger.recovery = None;
             Some(Flow::Continue)
         }
+        // Leave the database alone: it still runs, or a restore is in progress or has already been tried.
         None
         | Some(
             IsolatedRecovery::Restoring { .. }
@@ -161,8 +167,9 @@ fn is_persistently_unhealthy(context: &StepContext) -> bool {
     since_ms.is_some_and(|since_ms| startup_timed_out(context, since_ms))
 }
 
-/// Starts the installed binary, provided that a plan verified it or it ran here before. Does
-/// nothing if an operator stopped the database or the start would discard client writes.
+/// Starts the installed binary, provided that a plan verified it or it ran here before. Does nothing if an
+/// operator stopped the database, or if the start would put back older data and so discard client writes.
+/// If the work has data checks, the node stays out of rotation until they pass.
 fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
     if probe.manager.stopped_by_operator {
         return None;
@@ -184,8 +191,8 @@ fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Opt
     ))
 }
 
-/// Restores the last good binary if an externally installed one stays unhealthy and no operator
-/// accepted it.
+/// Restores the last good binary if the installed one is *external* (it was installed outside
+/// aegis-updates) and stays unhealthy. A binary that an operator has explicitly accepted is left in place.
 ///
 /// systemd and PM2 start whatever is installed. A bad package upgrade followed by a reboot
 /// could otherwise keep the whole cluster down.
@@ -202,8 +209,8 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     let was_attempted = context.ledger.recovery == Some(IsolatedRecovery::Restored);
     let is_outage_planned =
         context.ledger.has_unfinished_work() || probe.manager.stopped_by_operator;
-    // A database that responds is never stopped here, and one that does not gets the time of a full
-    // start.
+    // The database may still recover without help if it responds, or if it has been unhealthy for less time
+    // than a start may take.
     let may_recover = probe.responds() || !is_persistently_unhealthy(context);
     let is_retry_due = context.now.ms >= context.memory.recovery.retry_at_ms;
     if was_attempted || is_outage_planned || may_recover || !is_retry_due {
@@ -223,7 +230,8 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
 /// incompatible.
 ///
 /// The host must then neither start the database nor return it to rotation, because other nodes may run
-/// the other version. During a rollback, this applies only while the new release is still running here.
+/// the other version. A rollback of the fork settles the outcome, so during one this returns true only
+/// while a binary other than the rollback's target still runs here.
 pub(super) fn is_in_unresolved_hard_fork(context: &StepContext) -> bool {
     let probe = context.memory.probe.as_ref();
     let running_digest = probe.and_then(|probe| probe.database.digest);
@@ -235,8 +243,8 @@ pub(super) fn is_in_unresolved_hard_fork(context: &StepContext) -> bool {
     })
 }
 
-/// Whether the installed binary still waits for its data to be restored from a database backup. The data
-/// may then be a mix of two releases, and starting either binary could corrupt it.
+/// Whether a rollback has installed its binary, but has not finished loading the database backup that goes
+/// with it. The data may then be a mix of two releases, and starting either binary could corrupt it.
 pub(super) fn awaits_restore(context: &StepContext, probe: &HealthProbe) -> bool {
     context.ledger.binaries.awaiting_restore.is_some()
         && context.ledger.binaries.awaiting_restore == probe.database.installed
@@ -259,7 +267,8 @@ fn rollback_target(context: &StepContext) -> Option<Digest> {
         return last_good;
     };
     match &work.intent.goal {
-        // This rollback restores a database backup, whose data the newer binary would migrate again.
+        // This rollback loads a database backup. Going back to the newer binary would migrate that older
+        // data again.
         _ if work.intent.backup_to_restore.is_some() => None,
         // The other nodes may already run an incompatible version.
         _ if is_in_unresolved_hard_fork(context) => None,

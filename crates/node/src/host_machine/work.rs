@@ -43,8 +43,9 @@ pub(super) fn drive_work(context: &mut StepContext) -> Flow {
     }
 }
 
-/// Runs the function of the current `step`. If a failed rollback is due to make its last attempt, a start
-/// without the host's firewall rules, that attempt runs instead.
+/// Runs the function of the current `step`, with one exception. If the database has failed to start in a
+/// rollback, the firewall rules that shut clients out may be the cause. The host then makes one *last
+/// attempt* to start it without those rules, and that attempt runs instead of the step.
 fn drive_step(context: &mut StepContext, step: Step, work: &Work, probe: &HealthProbe) -> Flow {
     if let Some(flow) = fence::drive_last_attempt(context, work, step) {
         return flow;
@@ -92,8 +93,9 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
     }
 }
 
-/// Whether the node still holds a slot from an earlier plan. It does if its data failed the checks after
-/// a restart (`missing_data`), and in the two cases that the next functions describe.
+/// Whether the node still holds a slot although its plan has ended. The host infers that from any of three
+/// signs: its data failed the checks after a restart, it is still told to stage a release, or the cluster
+/// still awaits the result of a restart.
 fn holds_slot(context: &StepContext, probe: &HealthProbe) -> bool {
     context.ledger.data.missing_data.is_some()
         || is_still_assigned_staging(context)
@@ -101,8 +103,8 @@ fn holds_slot(context: &StepContext, probe: &HealthProbe) -> bool {
 }
 
 /// Whether the node is healthy and in rotation, while the cluster still awaits the result of an earlier
-/// restart permit. The leader must assume that the restart has begun, so it cannot free the slot by a
-/// revert.
+/// restart permit. The leader must assume that this restart has begun, so it keeps the node's slot until
+/// the host reports a result.
 fn serves_with_open_permit(context: &StepContext, probe: &HealthProbe) -> bool {
     let applied = context.memory.applied.iter();
     let mut permits = applied.flat_map(|it| &it.open_permits);
@@ -162,7 +164,7 @@ fn request_drain(context: &mut StepContext, work: &Work) -> Flow {
     }
 }
 
-/// Returns why the node must not be drained, if there is a reason.
+/// If the node must not be drained, returns the class and the message of the failure to report.
 fn find_obstacle(
     context: &StepContext,
     work: &Work,
@@ -189,12 +191,14 @@ fn find_obstacle(
     None
 }
 
-/// Moves the work to the start of `step`, and reports that step to the cluster. `Restarting` also records
-/// the installation in the ledger, and `Verifying` resets what is known about the previous process.
+/// Moves the work to the start of `step`, and reports that step to the cluster. Entering `Restarting` also
+/// updates the ledger for the newly installed binary, and entering `Verifying` resets what is known about
+/// the previous process.
 pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
-    // Record the installation when the restart begins, and not only when the swap returns. The
-    // swap's result may have been lost in a crash, or the binary may have been installed
-    // already.
+    // The new binary is now installed. If the update is irreversible, make it the binary that a recovery
+    // returns to. If the update copies the data directory, record that copy. Doing this only when the swap
+    // returns would not be enough: a crash can lose the swap's result, and the binary may have been
+    // installed already.
     if step == Step::Restarting
         && let Some(target) = context.work().and_then(Work::target_digest)
     {
@@ -214,7 +218,7 @@ pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
         context.memory.restarts.clear();
         context.request_probe();
     }
-    // A restart plan downloads nothing, so its staging step is not reported.
+    // A plan that only restarts the same binary downloads nothing, so its staging step is not reported.
     let downloads_binary = context.work().is_some_and(|work| !work.intent.restart);
     if step != Step::Staging || downloads_binary {
         reports::report(context, Report::Entered(step));
@@ -222,8 +226,8 @@ pub(super) fn enter(context: &mut StepContext, step: Step) -> Flow {
     Flow::Continue
 }
 
-/// Handles the result of one of the work's effects. A success completes the current part, and a
-/// failure is stored for the step to handle.
+/// Handles the result of one of the work's effects. A success normally completes the current part, and a
+/// failure is stored for the step to handle. The peers' responses about this node go to `verify`.
 pub(super) fn handle_work_result(
     context: &mut StepContext,
     completed_effect: &Effect,
@@ -235,7 +239,8 @@ pub(super) fn handle_work_result(
             complete_part(context, completed_effect, &output)
         }
         Ok(_) => {}
-        // The effect changed nothing, so the part runs again without counting a failure.
+        // The effect was cancelled, or its permit expired (`LeaseExpired`). It changed nothing, so the part
+        // runs again without counting a failure.
         Err(failure)
             if matches!(
                 failure.kind,
@@ -277,8 +282,8 @@ fn complete_part(context: &mut StepContext, effect: &Effect, output: &EffectOutp
         });
         return;
     }
-    // `steps_aside` marks a rollback's last attempt, the start without firewall rules. Its process gets a
-    // new verification.
+    // `steps_aside` marks a rollback's last attempt, the start without firewall rules. The health
+    // verification and its timeout begin again for the new process.
     if let Effect::Start {
         steps_aside: true, ..
     } = effect
@@ -288,9 +293,11 @@ fn complete_part(context: &mut StepContext, effect: &Effect, output: &EffectOutp
     context.next_part();
 }
 
-/// Records the target as the last good binary, to which a later recovery returns, and reports success.
-/// `rejoin` states how the node's return to its peers was confirmed. `SelfCheck` means by its own health
-/// only.
+/// Records the intent's binary as the last good one, which the host reinstalls if it must later recover the
+/// database, and reports success.
+///
+/// The report's `rejoin` states how the host confirmed that the node is back among its peers. The default,
+/// `SelfCheck`, means that only the node's own health was checked.
 pub(super) fn succeed(context: &mut StepContext, work: &Work) -> Flow {
     let rejoin = work.peers.rejoin.unwrap_or(Rejoin::SelfCheck);
     context.ledger.binaries.last_good = work.intent.goal.target_binary().cloned();
@@ -315,8 +322,8 @@ pub(super) fn answer_if_satisfied(
     if context.ledger.data.missing_data.is_some() {
         return None;
     }
-    // A restart plan is never satisfied in advance, because a probe does not show which settings
-    // the process started with.
+    // A plan that only restarts the same binary is never satisfied in advance. It may be meant to apply new
+    // settings, and a probe does not show which settings the process started with.
     let serves = |target| !intent.restart && probe.serves(target);
     match &intent.goal {
         Goal::Stage { target, .. } | Goal::Update { target, .. } if serves(target) => {

@@ -9,8 +9,10 @@
 //! buffers.
 //!
 //! Waiting writes form a *line*, so that they reach the database in order of arrival. The write that holds
-//! the lock `Listener::turn` is first in line, and has the *turn*. The value in that lock is the last time
-//! at which the first write had to wait for the database. Reads wait too, but not in line.
+//! the lock `Listener::turn` is first in line, and has the *turn*. Reads wait too, but not in line.
+//!
+//! That lock guards a timestamp, `last_waited_at`. The first write updates it for as long as the database
+//! is unavailable, so afterwards it shows when the database came back.
 
 use std::io;
 use std::net::SocketAddr;
@@ -41,8 +43,8 @@ const CRASH_WAIT: Duration = Duration::from_secs(10);
 const WRITE_GAP: Duration = Duration::from_millis(5);
 /// How long a write that has been sent keeps the turn while it waits for the database's response.
 const TURN_MAX: Duration = Duration::from_millis(250);
-/// How long `TURN_MAX` applies once the database is back. After that, a write keeps the turn only for
-/// `WRITE_GAP`, so that a long line of slow writes still clears.
+/// For this long after the database has come back, a write may keep the turn for `TURN_MAX`. After that, it
+/// keeps the turn only for `WRITE_GAP`, so that a long line of slow writes still clears.
 const ORDER_MAX: Duration = Duration::from_secs(3);
 /// How often a waiting request checks whether the database is back.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
@@ -55,7 +57,8 @@ pub(crate) struct Connection {
 }
 
 /// Raises this process's limit of open files, and returns a semaphore with a permit for each request that
-/// may wait. A request needs two open files, and half of the limit is reserved for the peers' writes.
+/// may wait. Half of the limit is reserved for the peers' writes, and each request needs two open files, so
+/// the permits are at most a quarter of the limit.
 pub(crate) fn slots() -> Semaphore {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
@@ -178,21 +181,23 @@ async fn try_check(listener: &Listener, request: &Request<Bytes>) -> Option<Resp
 async fn may_wait(listener: &Listener, arrived: Instant) -> bool {
     let rules = &listener.state.lock().await.rules;
     let limit = match rules.mode() {
-        // Clients are shut out, and the firewall rules track the time limit of that wait.
+        // Clients are shut out. `rules` times that period for all clients together, and stops making them
+        // wait after `CLIENT_WAIT`.
         Mode::Closing | Mode::Fenced => return rules.makes_clients_wait(),
         // This listener is exiting. It would not know about a fence that the next listener raises, so it
         // must not keep a request to send later.
         Mode::Off => return false,
-        // The lease is released once no restart is in progress. The database is then down because it has
-        // crashed.
+        // Clients are let in, but the database is down. `is_released` means that the daemon has finished
+        // its restart or is gone, so the database is assumed to have crashed.
         _ if listener.lease.is_released() => CRASH_WAIT,
         _ => CLIENT_WAIT.as_duration(),
     };
     listener.settings.clients_wait && arrived.elapsed() < limit
 }
 
-/// Returns a token if clients are let in and the database's port is open. The next fence waits until the
-/// token is dropped, so a write keeps it until the response. That write then cannot land behind the fence.
+/// Returns a token if clients are let in and the database's port is open. A write keeps its token until the
+/// response arrives, and the next fence begins only once every token is dropped. A forwarded write
+/// therefore cannot change the data during a fence.
 async fn try_admit(listener: &Listener) -> Option<TaskTrackerToken> {
     let token = {
         let state = listener.state.lock().await;

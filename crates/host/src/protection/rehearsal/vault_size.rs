@@ -10,17 +10,20 @@ use aegis_updates_model::data::timing::VaultSize;
 use crate::protection::live_files::inspector;
 use crate::protection::session::Session;
 
-/// How many secrets are read at first. Few, because each read adds an entry to the vault's audit log.
+/// How many secrets are read to sample their sizes. The number is small, because each read adds an entry to
+/// the vault's audit log.
 const SIZE_SAMPLE: usize = 64;
-/// How many secrets are read if the first sample contradicts the size of the vault's file. These reads
-/// fill at most half of the audit log.
+/// How many secrets are read if the first sample contradicts the size of the vault's file. The audit log
+/// has a limited capacity, and this many reads fill at most half of it.
 const SIZE_SAMPLE_MAX: usize = 5_000;
-/// The import is too short to be worth timing if the vault is below both of these limits.
+/// The import is too short to be worth timing if the vault has fewer secrets than `TIMED_SECRETS_MIN`, and
+/// its file is also smaller than `TIMED_BYTES_MIN`.
 const TIMED_SECRETS_MIN: u64 = 16;
 const TIMED_BYTES_MIN: u64 = 1 << 20;
 
 impl Session<'_> {
-    /// Measures the live vault. Returns `None` if the restart imports no secrets, or too few to time.
+    /// Returns the number of secrets in the running database, a sample of their sizes and the size of the
+    /// vault's file. Returns `None` if the restart imports no secrets, or too few to time.
     pub(super) async fn vault_size(&self) -> Option<VaultSize> {
         let aegis = self.site.adapter.as_aegis().ok()?;
         let secrets = self.observations.secrets;
@@ -55,7 +58,8 @@ impl Session<'_> {
         if let Ok(bytes) = inspector(&data_dir).and_then(aegis::file_bytes) {
             return bytes;
         }
-        // The daemon's sandbox hides the directory, so the root helper must list it (a *survey*).
+        // The daemon cannot read the data directory, for example because its systemd sandbox hides it.
+        // `survey` asks the root helper to list the directory instead.
         let survey = Box::pin(self.survey()).await.ok().flatten()?;
         survey.vault_bytes
     }

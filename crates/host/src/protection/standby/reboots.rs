@@ -5,8 +5,9 @@
 //! the peers run on the same host, a reboot stops them too, so no write was missed. The daemon then
 //! *withdraws* the outage: it removes the possible loss before it is reported.
 //!
-//! This file gathers the times of the boot and of each database's start. `Outage::is_shared_with_peers`
-//! in the `node` crate judges them.
+//! This file gathers the times of the boot and of each database's start. `Outage::is_shared_with_peers` in
+//! the `node` crate judges them. `RecordGuard` is the lock on the daemon's record of the outage and of the
+//! losses that it has not reported yet.
 
 use aegis_updates_host_os::{ProcessIdentity, is_local_address, proc, run_blocking, unix_ms};
 use aegis_updates_node::data::outage::SharedReboot;
@@ -40,13 +41,15 @@ async fn server_started_unix_ms(port: u16) -> Option<Option<u64>> {
 }
 
 impl RecordGuard<'_> {
-    /// Whether the outage may yet be withdrawn, so that its report should wait.
+    /// Whether the report of the outage should wait. It waits for `SETTLE_MS` after a reboot, because
+    /// `review_shared_reboot` may still withdraw the outage.
     pub(super) fn awaits_shared_reboot(&self) -> bool {
         let is_settling = |(_, booted)| unix_ms().abs_diff(booted) < SETTLE_MS;
         self.outage.is_some() && self.last_reboot().is_some_and(is_settling)
     }
 
-    /// Withdraws the outage once it has ended, if every peer was down during it.
+    /// Checks whether a reboot kept every peer down for as long as this node's database. If so, withdraws
+    /// the outage once the database listens again. If not, remembers that the outage must be reported.
     pub(super) async fn review_shared_reboot(&mut self) {
         let Some((_, outage)) = self.outage else {
             return;
@@ -54,9 +57,9 @@ impl RecordGuard<'_> {
         let Some((reboot, is_over)) = self.shared_reboot().await else {
             return;
         };
-        // `was_peer_alone` means that a peer may have served while this database was down. It is never
-        // cleared here: the plan may restart that peer later, and its new start time would hide the
-        // earlier one.
+        // `was_peer_alone` means that a peer may have served while this database was down. Once set, it
+        // stays set. Otherwise, if the plan later restarted that peer, its new start time would wrongly
+        // suggest that it was down for the whole outage.
         self.cache.was_peer_alone |= !outage.is_shared_with_peers(reboot);
         if !is_over || self.cache.was_peer_alone {
             return;
@@ -65,8 +68,8 @@ impl RecordGuard<'_> {
         self.withdraw_outage();
     }
 
-    /// If the host has rebooted since the previous daemon's last sample, returns the time of that
-    /// sample and the time of the boot.
+    /// If the host has rebooted since the last sample that the previous daemon process took, returns the
+    /// time of that sample and the time of the boot.
     fn last_reboot(&self) -> Option<(u64, u64)> {
         let times = self.cache.earlier_sample_unix_ms.zip(booted_unix_ms());
         times.filter(|(sampled, booted)| sampled < booted)
@@ -77,7 +80,8 @@ impl RecordGuard<'_> {
     /// is on another host, or if a time is unknown.
     async fn shared_reboot(&self) -> Option<(SharedReboot, bool)> {
         let (sampled_unix_ms, booted_unix_ms) = self.last_reboot()?;
-        // These settings have the addresses of this node's database and of its peers.
+        // The listener is the process that stores the peers' writes while the database is down. Its
+        // settings have the addresses of this node's database and of the peers.
         let listener = &self.coverage.as_ref()?.listener;
         let peers = self.site.link.peers();
         if peers.is_empty() || !listener.peers.iter().copied().all(is_local_address) {
@@ -92,6 +96,7 @@ impl RecordGuard<'_> {
         let reboot = SharedReboot {
             sampled_unix_ms,
             booted_unix_ms,
+            // A database that is still down cannot start earlier than now.
             database_started_unix_ms: started.unwrap_or_else(unix_ms),
             first_peer_started_unix_ms: starts.into_iter().min(),
         };

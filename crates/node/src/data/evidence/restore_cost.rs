@@ -1,9 +1,10 @@
-//! Determines what a rollback would discard by restoring some models (kinds of data) from the copy
-//! that was made before the update. It restores nothing itself.
+//! Before an update, the host makes a *copy* of the data directory. A rollback can restore some models
+//! (kinds of data) from that copy, which overwrites their current files. This module determines what such a
+//! restore would lose. It restores nothing itself.
 //!
 //! | The model's current files | Its records | What the restore loses |
 //! |---|---|---|
-//! | Are identical to the copy's | Are the same | Only what the old binary cannot read from them |
+//! | Are identical to the copy's | Are the same | Only the records that the old binary cannot read |
 //! | Differ from the copy's | Are proven equal | Nothing |
 //! | Differ from the copy's | Differ, or cannot be compared | Every change since the copy |
 //!
@@ -11,10 +12,12 @@
 //! *trial* runs a binary on a temporary duplicate of some files, and returns a *reading*: record counts
 //! and hashes. Each reading is named after its binary and its input. For example, `writer_on_copy` is
 //! what the writer reads from the copy, and `writer_on_files` is what it reads from the current files.
-//! `live` holds the counts of the running database, if they are known.
+//! `live` holds the counts of the running database, if they are known. A file is *unread* in a reading if
+//! it has content, but the binary reported no records from it.
 //!
-//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
-//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+//! `Facts` holds what the host has gathered so far, such as the results of trials. An `ask_` call returns
+//! one of those facts. If the fact is missing, the call returns `Stop::Ask`: the host then gathers it, and
+//! runs the whole decision again.
 
 use std::collections::BTreeSet;
 
@@ -67,18 +70,18 @@ pub(crate) fn cost_of_restore<'a>(
             writer_on_copy.ok(),
             writer_on_files,
         ) {
-            // The message states the current number of records. Prefer `live`, because it is what
-            // clients see, including unsaved records.
+            // The loss tells the operator how many records the model has now. Prefer `live` for that
+            // number, because it is what clients see, including unsaved records.
             let now = live.or(writer_on_files);
             let loss = discarded_changes(model, now, target_on_copy, target_on_files);
             losses.push(loss);
         }
     }
-    // The remaining checks ask what the current files hold. Here `live` is only the fallback, because a
-    // running database can hold records that its files lack.
+    // `in_files` is what the current files hold. `live` is only the fallback for it, because a running
+    // database can hold records that its files lack.
     if let Some(in_files) = writer_on_files.or(live) {
-        // For each model with a loss, also name the files from which even the writer reads nothing. If
-        // an operator repairs those files, the restore may become unnecessary.
+        // For each model with a loss, also name the files that are unread now, although the target reads
+        // them in the copy. If an operator repairs those files, the restore may become unnecessary.
         let mut unread = target_on_copy.unread_by(in_files);
         unread.retain(|file| losses.iter().any(|loss| loss.model == file.model));
         losses.extend(unread);
@@ -111,7 +114,8 @@ fn is_proven_equal(
     // empty model therefore proves nothing unless `live` confirms it.
     let may_drop_model = !writer_on_copy.has_records(model) && live.is_none();
     let reads_all = reads_whole_copy && matches_live && !may_drop_model;
-    // A current file from which the writer reads no records may still hold records that clients wrote.
+    // If the writer reads a file in the copy but not its current version, the hashes miss whatever clients
+    // have written to that file since.
     let has_unread_file = models_of(&writer_on_copy.unread_by(writer_on_files)).contains(model);
     reads_all && !has_unread_file && writer_on_copy.has_same_records(model, writer_on_files)
 }

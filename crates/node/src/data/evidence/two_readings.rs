@@ -5,18 +5,20 @@
 //! turn, on a scratch copy of the data. A `Reading` holds one binary's record counts, by *model* (a
 //! kind of data) and *item* (such as a table or a metric).
 //!
-//! Records can expire between the two runs. If that could explain a lower count, each binary reads the
-//! data again in a new trial. This example shows the number of data points in one metric:
+//! Some records, such as a metric's data points, expire. They can do so between the two runs, which looks
+//! like a loss. If expiry could explain a lower count, each binary reads the data again in a new trial
+//! (`writer_again` and `target_again`). This example shows the number of data points in one metric:
 //!
 //! | `writer` | `target` | `writer_again` | `target_again` | Result |
 //! |---|---|---|---|---|
 //! | 100 | 40 | 100, same oldest point | 40 | A loss: the difference repeats |
 //! | 100 | 40 | 100, same oldest point | 100 | No loss: it does not repeat |
-//! | 100 | 40 | 30, oldest point gone | 10 | No loss: points are expiring |
+//! | 100 | 40 | 30, oldest point gone | 10 | No loss: the metric is expiring, so its counts are ignored |
 //! | 100 | 40 | Does not start | | A loss: the first difference stands |
 //!
-//! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
-//! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
+//! `Facts` holds what the host has gathered so far, such as the results of trials. An `ask_` call returns
+//! one of those facts. If the fact is missing, the call returns `Stop::Ask`: the host then gathers it, and
+//! runs the whole decision again.
 
 use aegis_updates_model::data::{Loss, Reading, merge};
 
@@ -45,23 +47,28 @@ pub(super) fn lost_by_target(
             fewer_records.push(loss);
         }
     }
+    // A model that the writer could not count is checked by its files: the target must not empty them.
     let emptied_files = writer.emptied_by(target);
     let mut changed_values = writer.changed_values(target);
-    // Ignore changed values in a model of which the writer read no record, and skipped files that the
-    // target reads. The target has then recovered data, and not changed it. This happens if an older
-    // binary was installed by hand, and is only assumed to have written the files.
+    // The host assumes that the current binary is the writer. That is wrong if an operator has installed an
+    // older binary by hand, which may be unable to read the files. The target then seems to change values
+    // that it merely recovers. So ignore a model's changed values if the writer read none of its records,
+    // and the target reads files of it that the writer could not.
     changed_values.retain(|loss| {
         writer.has_records(&loss.model) || target.files_unread_by(&loss.model, writer).is_empty()
     });
     Ok(merge(merge(fewer_records, emptied_files), changed_values))
 }
 
-/// Returns the counts that the second binary must reach when it reads again.
+/// Returns the counts that a binary must reach when it reads again, for its lower counts to be no loss.
 ///
-/// `first` and `second` are the two binaries' readings, and `first_again` is the first binary's
-/// repeat. The result has the items of that repeat which were smaller in `second` than in `first`.
-/// It omits an item whose oldest record has gone since, because expiry explains that lower count
-/// even if it repeats.
+/// `second` is that binary's original reading, and `first` is the reading that it fell short of.
+/// `first_again` is a repeat of `first`. In `lost_by_target`, they are `target`, `writer` and
+/// `writer_again`.
+///
+/// The result is `first_again`, reduced to the items that were smaller in `second` than in `first`. It
+/// omits an item whose oldest record is gone in `first_again`. Such an item is expiring, which explains a
+/// lower count even if that count repeats.
 pub(super) fn shrunk_without_expiry(
     first: &Reading,
     second: &Reading,
