@@ -49,9 +49,9 @@ pub trait ClusterLink: Send + Sync + 'static {
         None
     }
 
-    /// Returns the waits that the active plan lets this host skip. A plan normally waits for load
-    /// balancers to notice that a node has left or rejoined the rotation, which a host without a load
-    /// balancer does not need.
+    /// Returns the waits for load balancers that the active plan lets this host skip. A plan normally
+    /// gives load balancers time to notice that a node has left or rejoined the rotation. Those waits are
+    /// useless on a host that has no load balancer.
     fn optional_waits(&self) -> BTreeSet<BalancerWait> {
         BTreeSet::new()
     }
@@ -65,8 +65,9 @@ pub trait ClusterLink: Send + Sync + 'static {
     /// Asks a peer's daemon from which source addresses its host connects to this node's database, so
     /// that this host can distinguish replicated writes from clients' requests.
     ///
-    /// `aliases` are the addresses that this host already attributes to its peers. The result includes
-    /// those that belong to this peer's host. It is empty if the peer's daemon does not respond.
+    /// A host can have several addresses. `aliases` are addresses that this host believes to belong to
+    /// some peer, and the result also includes those that this peer's host has. The result is empty if
+    /// the peer's daemon does not respond.
     fn sources_of(
         &self,
         _peer: &Peer,
@@ -80,15 +81,15 @@ pub trait ClusterLink: Send + Sync + 'static {
         Box::pin(async { false })
     }
 
-    /// Asks a peer's daemon whether the peer's database runs without a data directory. Returns `None`
-    /// if that daemon does not respond.
+    /// Asks a peer's daemon whether the peer's database runs without a data directory, and so would lose
+    /// its data at a reboot. Returns `None` if that daemon does not respond.
     fn is_in_memory(&self, _peer: &Peer) -> BoxFuture<'_, Option<bool>> {
         Box::pin(async { Some(false) })
     }
 
-    /// Asks a peer's daemon for the digest of its database's SQL files. An unchanged digest proves that
-    /// the peer has had no write to replicate. Returns `None` if that daemon has no digest or does not
-    /// respond.
+    /// Asks a peer's daemon for the digest of its database's SQL files. If two calls return the same
+    /// digest, the peer had no write to replicate between them. Returns `None` if that daemon has no
+    /// digest or does not respond.
     fn sql_digest_of(&self, _peer: &Peer) -> BoxFuture<'_, Option<Digest>> {
         Box::pin(async { None })
     }

@@ -1,15 +1,20 @@
 //! Actions that stop and start the database's process through its process manager.
 //!
 //! A process manager may start the database again as soon as it exits. `stop` therefore prepares that
-//! next start before it sends the signal. These terms describe the preparations:
+//! next start before it sends the signal.
 //!
 //! - The *start lock* removes the installed binary's execute permission, so that nothing can start it
 //!   while the data is copied or restored. `start` lifts the lock after all its other preparations.
-//! - The *shared file* is a binary from which several nodes on this host were started. Plans update a
-//!   *private copy* for each node instead. Only such a node has a `follower`, which keeps the shared
-//!   file from being older than the node's data needs.
+//! - Several nodes on one host may have been started from the same binary, the *shared file*. Plans
+//!   update a *private copy* of it for each node instead. Someone may still start a node from the shared
+//!   file, and an older binary can lose data that a newer one wrote. `raise_shared` therefore replaces
+//!   the shared file if it is older than the binary that is about to run. `follower` is `Some` only on a
+//!   node that has a shared file.
 //! - The *fence* is the set of firewall rules that keep clients from the database during a restart. It
 //!   belongs to the `protector`, which is `None` if the data checks are disabled.
+//! - Some databases elect a leader of their own. The *restart guard* is a file that records that this
+//!   database is that leader. After a crash, the file blocks a start that would overwrite newer data on
+//!   the database's followers. A planned stop deletes the file.
 
 use std::time::Duration;
 
@@ -36,8 +41,9 @@ impl Executor {
     /// Prepares the next start, and stops the database. If the database hangs and has to be killed, the
     /// output contains a note for the operator.
     ///
-    /// The process manager is kept from restarting the database if `stays_down` is set, or if a whole
-    /// copy of the data must be restored first.
+    /// The preparation takes the start lock if files must be copied or restored before the next start,
+    /// and selects the settings for that start. The process manager is kept from restarting the database
+    /// if `stays_down` is set, or if a copy of the whole data directory must be restored first.
     pub(super) async fn stop(
         &self,
         time_limit: Millis,
@@ -66,9 +72,8 @@ impl Executor {
         let killed = match stopped {
             Ok(killed) => killed,
             Err(error) => {
-                // `release_restart_guard` has deleted the record that this database leads its
-                // replication group. The database may still be running, so make the next probe write
-                // that record again.
+                // The database may still be running, but its restart guard was deleted above. Make the
+                // next health probe write that file again.
                 self.role_recorder.invalidate().await;
                 return Err(self.describe_failed_stop(error).await);
             }
@@ -82,9 +87,9 @@ impl Executor {
         }))
     }
 
-    /// Updates the shared file before the stop, unless the start lock is set. Without the lock, the
-    /// manager may start the installed binary as soon as the old process exits. The shared file must
-    /// not be older than a binary that has opened the data.
+    /// Prepares for the manager to start the installed binary as soon as the old process exits: replaces
+    /// the shared file if it is older than that binary. Does nothing under the start lock, which prevents
+    /// such a start.
     async fn expect_automatic_start(&self) {
         if self.follower.is_some()
             && !self.is_locked().await
@@ -125,8 +130,8 @@ impl Executor {
         failure
     }
 
-    /// Lets the next stop signal the database again, if an earlier stop is overdue and the database is
-    /// healthy.
+    /// Allows the coming stop to signal the database again, if an earlier stop has timed out and the
+    /// database is still healthy.
     ///
     /// A process is normally signaled only once, because a second signal could interrupt its final
     /// save. A healthy database is not saving: it has never received the signal, or has abandoned the
@@ -168,8 +173,7 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
         self.prepare_start(*digest, launch_config).await?;
-        // A database that crashed as the leader of its replication group must not start if it would
-        // overwrite newer data on the other members.
+        // Refuse the start if the restart guard blocks it.
         if let Some(why) = self.crashed_leader_hold().await {
             self.crashes.end_restart(None);
             return Err(process_failure(ManagerError::NotAllowed { why }));
@@ -182,8 +186,9 @@ impl Executor {
             Ok(running) => running,
             Err(failure) => return Err(self.add_cause(failure).await),
         };
-        // A rollback's last attempt removes the firewall rules for its start. If this was such a start,
-        // resume storing the peers' writes.
+        // If a rollback cannot start the database, the host tries once more without the fence. If this
+        // was that attempt, put back the rules that capture the peers' replicated writes. Otherwise this
+        // call does nothing.
         self.step_back(true).await;
         fail_point("start.after");
         // Mark the database as running in PM2's saved process list, so that a reboot starts it.
@@ -193,8 +198,8 @@ impl Executor {
             .as_duration()
             .saturating_sub(started_at.elapsed());
         let hook_result = self.run_start_hook(running.identity, time_left).await;
-        // A failed hook fails only an update. A rollback or a recovery must not be blocked by a broken
-        // hook, and is judged by the database's health alone.
+        // A failed hook fails the start only in an update. A rollback or a recovery must not be blocked
+        // by a broken hook, and is judged by the database's health alone.
         if is_update(launch_config) {
             hook_result?;
         }
@@ -204,15 +209,16 @@ impl Executor {
         })
     }
 
-    /// Points the manager at this binary and its settings, and then lifts the start lock.
+    /// Points the manager at this binary and its settings, updates the shared file, and lifts the start
+    /// lock. Also passes on the binary's cached digest, so that the file need not be hashed again.
     async fn prepare_start(
         &self,
         digest: Digest,
         launch_config: LaunchConfig,
     ) -> Result<(), Failure> {
-        // An operator may have started another binary from the shared file. Fail in that case. If the
-        // private copy were unlocked, the next reboot could start an older binary on the data of that
-        // process.
+        // Fail if the database already runs another binary, which an operator may have started from the
+        // shared file. The private copy must then stay locked, or the next reboot could start it on data
+        // that a newer binary has written.
         if self.follower.is_some()
             && let Ok(Some(running)) = RunningProcess::find(&*self.process, &self.digests).await
         {
@@ -260,7 +266,8 @@ impl Executor {
         match timeout(time_limit.as_duration(), started).await {
             Ok(started) => started.map_err(process_failure),
             Err(_) => Err(Failure {
-                // The release is not to blame if the manager has yet to execute it.
+                // `is_own` blames the host instead of the release. That is right if the manager has not
+                // executed the binary yet.
                 is_own: self.process.is_preparing_start(),
                 ..timed_out("starting the database", time_limit)
             }),

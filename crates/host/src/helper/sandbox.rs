@@ -21,8 +21,8 @@ use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 use tokio::process::Command;
 
-/// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
-/// daemon could mistake it for the live database.
+/// Where the sandbox mounts a private tmpfs for the trial's binaries and logs. A trial must not run a
+/// binary from its install path, or the daemon could mistake that process for the live database.
 pub(crate) const PRIVATE_TMPFS: &str = "/dev/shm";
 
 /// The data directory of a trial that needs no data. It exists only in the sandbox.
@@ -75,9 +75,10 @@ impl Confinement {
         confinement
     }
 
-    /// Puts the systemd unit's credentials at their usual paths, as the unit's next start would. They
-    /// are read from their source files. The live database's own copies are gone while it is stopped,
-    /// and are outdated if a source has changed since its start.
+    /// Mounts a tmpfs over systemd's credentials directory, and writes the unit's credentials to their
+    /// usual paths in it, as the unit's next start would. The source files are preferred to the live
+    /// database's own copies, which are gone while it is stopped, and outdated if a source has changed
+    /// since its start.
     async fn load_credentials(&self, owner: Option<&Owner>) -> Result<(), DataError> {
         const BYTES_MAX: u64 = 1 << 20;
         let Some(directory) = self.credentials.keys().next().map(|it| files::parent(it)) else {
@@ -159,7 +160,8 @@ pub(crate) async fn isolate(
     if !is_empty {
         let mounted = mount_scratch(data_dir, owner).await?;
         if !confinement.read_only.is_empty() {
-            // The copy is stored in a directory that may have just been made read-only.
+            // `restrict_mounts` may have made the scratch copy's directory read-only, and the new mount
+            // inherits that flag.
             run_mount(&["-o", "remount,bind,rw"], &mounted).await?;
         }
     }
@@ -190,8 +192,9 @@ async fn mount_scratch(data_dir: &Path, owner: Option<&Owner>) -> Result<PathBuf
         run_mount(&["-t", "tmpfs", "-o", "mode=755", "tmpfs"], closed).await?;
         files::create_public_dirs(&resolved).map_err(io_context("create", &resolved))?;
     }
-    // The scratch copy is in `store`, the directory that holds the copies of the data. The mount names
-    // it relative to that open directory, so renaming the store cannot redirect the mount.
+    // `store` is the directory that holds the copies of the data, including the scratch copy. Run `mount`
+    // inside that already opened directory and give it a relative path, so that nobody can redirect the
+    // mount by renaming the store.
     let mut mount = tool_command("mount");
     mount.current_dir(store.root()?);
     mount.args(["--no-canonicalize", "--bind", SCRATCH]);

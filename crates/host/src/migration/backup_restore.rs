@@ -1,10 +1,11 @@
-//! Converts the record of a pending restore in a `state.json` that aegis-updates 0.2.0 wrote. The
-//! restore is that of a *backup*: the copy of the whole data directory that `--back-up-data` makes, and
-//! that a rollback puts back before the previous binary starts.
+//! Converts a pending restore of a backup in a `state.json` that aegis-updates 0.2.0 wrote. A *backup* is
+//! the copy of the whole data directory that `--back-up-data` makes. A rollback restores it before the
+//! previous binary starts.
 //!
-//! Version 0.2.0 stored the restore in a separate field, `whole_restore`. `Records`, the current state
-//! of the data checks, stores it in its record of the restart in progress. Without this conversion, a
-//! daemon that is upgraded during a rollback could start the database on half-restored files.
+//! Version 0.2.0 stored that restore in a separate field, `whole_restore`. Today the file holds
+//! `Records`, the state of the data checks, and the restore is part of its `restart`: the entry for the
+//! database restart in progress. Without this conversion, a daemon that is upgraded during a rollback
+//! could start the database on half-restored files.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::copy::CopyId;
@@ -24,21 +25,23 @@ pub(super) struct WholeRestore {
 }
 
 impl WholeRestore {
-    /// Records this restore in `records` as planned, or as unfinished if it has begun.
+    /// Adds this restore to the restart in `records`: as planned, or as unfinished if it has begun. A
+    /// restart belongs to a *task*, the request to start one binary (its `target`).
     pub(super) fn add_to(self, records: &mut Records) -> Result<(), WrongState> {
         let task = records.restart().map(|restart| restart.task().clone());
         let task = task.filter(|task| task.target == self.binary);
-        // No restart in progress will start this binary, and no file has changed, so there is nothing
-        // to record. A later rollback finds the backup without this record.
+        // No restart in progress will start this binary, and no file has changed, so the restore can be
+        // dropped. A later rollback looks for the backup on disk.
         if task.is_none() && !self.has_begun {
             return Ok(());
         }
-        // The files are half restored even if no restart is recorded, so use the task of an automatic
-        // rollback.
+        // If there is no task at this point, the restore has begun, and it must still be finished. Create
+        // the task that an automatic rollback to this binary would have.
         let task = task.unwrap_or_else(|| DataTask::recovery(self.binary));
         records.plan_whole_restore(&task, &self.copy, None);
         if self.has_begun {
-            // This marks the planned restore as begun and unfinished, so it runs again before a start.
+            // `record_start` marks the planned restore as unfinished, so the host repeats the restore
+            // before it starts the database.
             records.record_start(None, None)?;
         }
         Ok(())
@@ -47,17 +50,23 @@ impl WholeRestore {
 
 /// Clears a stale `restores` list in the JSON of `state.json`, and returns whether it did.
 ///
-/// `restores` lists the restores that a restart has completed. When version 0.2.0 planned to restore a
-/// backup, it kept the entries of the restart's earlier attempts. The current code would take them as
-/// proof that the backup has been restored, and would delete the backup.
+/// One restart can span several attempts to start a binary, such as an update and then its rollback.
+/// `restores` lists the restores of those attempts. When version 0.2.0 planned to restore the backup, it
+/// left the earlier attempts' entries in the list. The current code would take them as proof that the
+/// backup has been restored, and would delete the backup.
 ///
-/// Such a restart is recognized by `origin.copy`, the copy from before the update, which later versions
-/// clear when they restore a backup. A restart with an `unfinished` restore is left as it is.
+/// The list is stale if all of these hold:
+///
+/// - The restart restores the backup (`is_unchecked`).
+/// - The restart still names the copy from before the update (`origin.copy`). Later versions clear that
+///   field when they restore a backup, so version 0.2.0 wrote this restart.
+/// - No restore is in progress (`unfinished` is empty). While one is, the current code does not take the
+///   backup for restored.
 pub(super) fn remove_stale_restores(file: &mut Value) -> bool {
     let Some(restart) = file.pointer_mut("/records/restart") else {
         return false;
     };
-    // `is_unchecked` is the stored name of `restores_backup`. Index 0 is null in an empty list.
+    // Index 0 of an empty list is null.
     let is_stale = restart["is_unchecked"] == true
         && !restart["origin"]["copy"].is_null()
         && restart["unfinished"][0].is_null()

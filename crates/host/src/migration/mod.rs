@@ -1,4 +1,4 @@
-//! Converts the files that earlier releases of aegis-updates left in a daemon's data directory. It runs
+//! Converts the files that earlier releases of aegis-updates left in the daemon's own directory. It runs
 //! when the daemon starts, and has two tasks.
 //!
 //! First, `plain_exports` encrypts any secrets that were exported from the database as plain text.
@@ -12,13 +12,14 @@
 //! | 0.2.0 | A separate field tracks the restore of a whole data directory | `backup_restore` |
 //! | Up to 0.7.0 | Each check has its own list of results to report, instead of one queue | `outbox` |
 //!
-//! Later releases rewrote the file only when the state changed, so an old form can outlast its release.
-//! The conversion is one atomic write, so after a crash or on a full disk the next start repeats it. A
-//! file in the current form is never rewritten, because a process that exports secrets may be reading it.
+//! Any of these forms can turn up in an upgrade from a later release too, because those releases rewrote
+//! the file only when the state changed. The conversion is one atomic write, so after a crash or on a
+//! full disk the next start repeats it. The migration does not rewrite a file that is in the current
+//! form, because a separate process that exports the database's secrets may be reading it.
 //!
-//! Two other conversions cannot run at the daemon's start, and have their own `migration` modules: the
-//! copies in the database's directory (in `host-database`), and PM2's `kill_timeout` (in
-//! `host-managers`).
+//! Two other conversions cannot run at the daemon's start, and have their own `migration` modules.
+//! `host-database` converts the saved copies of the database's files, and `host-managers` converts PM2's
+//! `kill_timeout` setting.
 
 mod backup_restore;
 mod baselines;

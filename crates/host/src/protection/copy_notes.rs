@@ -1,5 +1,6 @@
-//! Writes a plan's notes about the copies of the data directory: where a copy is, when it expires,
-//! and which files a restore has deleted. Also checks that a rollback's copy can be trusted.
+//! Writes the *notes* that a plan shows the operator about copies of the data directory: where a copy is,
+//! when it expires, and which files a restore has deleted. Also checks that a rollback's copy can be
+//! trusted. The methods belong to `Session`, which runs one step of the data checks.
 //!
 //! The host makes a *copy* while the database is stopped for a restart, so that a rollback can
 //! restore the files. The *store* is the directory that holds a node's copies. Only the root
@@ -46,8 +47,8 @@ impl fmt::Display for Removed {
     }
 }
 
-/// Returns a store's path with `*` in place of the `@…` suffix, which differs between nodes. A plan
-/// can then name one location for all of them.
+/// Returns a store's path as a pattern. A store's name can end in an `@…` suffix that differs between
+/// nodes. The pattern has `*` in its place, so that a plan's summary can show one location for all nodes.
 fn store_pattern(store: &Path) -> String {
     let name = store.file_name().unwrap_or_default().to_string_lossy();
     let prefix = name.split('@').next().unwrap_or_default();
@@ -67,8 +68,8 @@ impl Session<'_> {
         let copy = copies.iter().find(|copy| copy.id == id)?;
         let expires = !self.state.records.is_held(copy);
         let data_dir = self.state.location()?.path;
-        // If the daemon's sandbox hides the store, the note names no path. Asking the root helper would
-        // delay the clients, which are still waiting for the restart to end.
+        // If the daemon's sandbox hides the store, the note names no path. The root helper could find it,
+        // but this runs during a restart, and starting the helper would keep clients waiting longer.
         let store = run_blocking(move || store_paths(&data_dir).ok()?.into_iter().next()).await;
         let place = match &store {
             Some(store) => format!("in {}", store.display()),
@@ -102,13 +103,13 @@ impl Session<'_> {
         .await
     }
 
-    /// Fails if the only copy for a rollback to the binary `target` cannot be trusted, because another
-    /// user can write to its store.
+    /// Fails if a rollback to the binary `target` has a `--back-up-data` copy (a *whole copy*) only in a
+    /// store that another user can write to.
     ///
-    /// If a database's records cannot be counted, its rollback relies on the copy of the whole directory
-    /// that `--back-up-data` makes. Untrusted copies are never listed. Without this check, the rollback
-    /// would find no copy and start the old binary on the new binary's files, and no count would show a
-    /// loss.
+    /// If a database's records cannot be counted, only the whole copy protects its data in a rollback.
+    /// The host ignores the copies in such a store, because that user could have changed them. Without
+    /// this check, the rollback would conclude that there is no copy, and would start the old binary on
+    /// the new binary's files. With no record counts, nobody would notice a resulting loss.
     pub(super) async fn check_whole_copy_is_usable(
         &mut self,
         target: Digest,

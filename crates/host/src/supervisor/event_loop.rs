@@ -2,14 +2,16 @@
 //! handles the daemon's requests, process exits and timers, and starts or stops the database to
 //! match the desired state.
 //!
-//! A start is either *requested* by the daemon, or *automatic*, as after a crash. The daemon writes an
-//! allowlist of binary digests, which limits what the supervisor starts automatically. If the installed
-//! file is not allowed, the supervisor *falls back* to a saved copy of the binary that last opened the
-//! data.
+//! A start is either *requested* by the daemon, or *automatic*, as after a crash. A requested start runs
+//! only the binary that the request names. For automatic starts, the daemon writes an *allowlist* of
+//! binary digests, because a binary installed outside a plan may be unable to read the data. If the
+//! installed file is not allowed, the supervisor *falls back* to a saved copy of the binary that last
+//! opened the data.
 //!
 //! A `Launch` holds the settings of one start: the arguments, environment, user and limits. The
-//! `LeaderGuard` *holds* (delays) the start of a database that crashed as the leader of its replication
-//! group, if that start would overwrite newer data on its followers.
+//! `LeaderGuard` concerns databases that elect a leader of their own. If this database crashed as that
+//! leader, the guard *holds* (delays) its start for as long as the start would overwrite newer data on
+//! its followers.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -38,7 +40,8 @@ use super::state::SupervisorState;
 use super::state_file::StateFile;
 use super::{data_guard, log, reexec};
 
-/// The log can exceed its size limit by whatever the database writes in this interval.
+/// How often the database's log is checked for rotation. The log can exceed its size limit by whatever
+/// the database writes in this interval.
 const LOG_ROTATION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The status reports whether the running database's `Launch` matches the configuration file. That
@@ -71,7 +74,7 @@ pub(crate) struct SupervisorLoop {
     /// count.
     restarts: u64,
     last_exit: Option<ProcessExit>,
-    /// Why the last start failed, or why it fell back to a backup binary.
+    /// Why the last start failed, was held, or fell back to a saved binary.
     problem: Option<String>,
     /// The last log rotation error, kept so that it is logged only once.
     log_problem: Option<String>,
@@ -105,13 +108,14 @@ impl SupervisorLoop {
             // Its digest is unknown, and no plan started it.
             state.record_launch(None, launch, None);
         }
+        // Reuse the stored digest of the installed file, because hashing it would delay the start.
         let digests = Arc::new(DigestCache::default());
         if let Some(installed) = state.installed {
             digests.insert(installed);
         }
-        // If no database is running, schedule a start. If the daemon had stopped the database, wait for
-        // the daemon's start request first. The start is only delayed, so that a dead daemon cannot
-        // leave the database down.
+        // If no database is running, schedule an automatic start. If the daemon had stopped the database
+        // on purpose, delay that start by `auto_start_after`, to give the daemon time to request one. The
+        // start still happens after that delay, so that a dead daemon cannot leave the database down.
         let start_delay = match state.desired {
             DesiredState::Up => Duration::ZERO,
             DesiredState::Down => settings.auto_start_after,
@@ -218,8 +222,9 @@ impl SupervisorLoop {
                 };
                 self.send_reply(reply, outcome);
             }
-            // A database is normally signaled only once. The daemon has found that this one ignored its
-            // stop, so allow another signal, unless a stop request is still waiting.
+            // The supervisor signals a database only once, because a second signal could interrupt its
+            // final save. The daemon sends this request if the database has ignored that signal. Allow
+            // another one, unless a stop request is still waiting for the exit.
             Request::ForgetStop => {
                 if self.pending_stops.is_empty()
                     && let Some(database) = &mut self.database
@@ -288,9 +293,9 @@ impl SupervisorLoop {
         self.state_file.write(self.state.clone()).await;
     }
 
-    /// Signals the database. The reply is sent when the database exits or the timeout expires. If no
-    /// database runs, this replies at once, and postpones the automatic start as after any requested
-    /// stop.
+    /// Signals the database to stop. The reply is sent when the database exits or the timeout expires. If
+    /// no database runs, this replies at once, and schedules the automatic start for `auto_start_after`
+    /// from now.
     fn stop(&mut self, timeout_ms: u64, reply: oneshot::Sender<Reply>) {
         self.problem = None;
         let Some(database) = &mut self.database else {
@@ -316,8 +321,8 @@ impl SupervisorLoop {
         self.set_database(None).await;
         let uptime = Duration::from_millis(exit.uptime_ms);
         let requested = exit.stop_requested;
-        // A database that stopped cleanly on request has saved its data, so its next start need not
-        // be held.
+        // A database that stopped cleanly on request has saved its data, so `LeaderGuard` need not hold
+        // its next start.
         if requested && exit.signal.is_none() {
             self.leader_guard.release().await;
         }
@@ -335,8 +340,8 @@ impl SupervisorLoop {
         self.start_at = Some(now + delay);
     }
 
-    /// Fails the stop requests that have timed out, and then kills the database if
-    /// `kill_after_stop_timeout` is set. Also starts the database if its automatic start is due.
+    /// Fails the stop requests that have timed out. If there are any and `kill_after_stop_timeout` is
+    /// set, it kills the database. Also starts the database if its automatic start is due.
     async fn on_deadline(&mut self) {
         let now = Instant::now();
         let (expired, waiting) = std::mem::take(&mut self.pending_stops)
@@ -369,7 +374,7 @@ impl SupervisorLoop {
     /// daemon requested the start, and `None` for an automatic one.
     async fn start(&mut self, launch_config: Option<LaunchConfig>) -> Outcome {
         self.start_at = None;
-        // A crashed leader could overwrite newer data on its followers. Log each reason once.
+        // If `LeaderGuard` holds the start, try again later. Log its reason only when it changes.
         if let Some(why) = self.leader_guard.check().await {
             if self.problem.replace(why.clone()).as_ref() != Some(&why) {
                 tracing::error!("{why}");
@@ -410,9 +415,10 @@ impl SupervisorLoop {
             .await
     }
 
-    /// Chooses the `Launch` for the binary with this digest. A plan's update (`Configured`) reloads the
-    /// configuration file. A rollback (`Previous`) or an automatic start (`None`) reuses the binary's
-    /// earlier settings, and reads the file only if none are recorded.
+    /// Chooses the `Launch` for the binary with this digest. A plan's update (`LaunchConfig::Configured`)
+    /// reloads the configuration file into `self.settings`. A rollback (`LaunchConfig::Previous`) or an
+    /// automatic start (`None`) reuses the `Launch` that this binary had before, and reloads the file
+    /// only if none is recorded.
     async fn select_launch(
         &mut self,
         digest: &Digest,
@@ -449,16 +455,17 @@ impl SupervisorLoop {
         launch_config: Option<LaunchConfig>,
     ) -> anyhow::Result<()> {
         let launch = self.select_launch(&program.digest, launch_config).await;
-        // Record the binary before it opens the data. After a power loss, the supervisor must not fall
-        // back to an older binary that cannot read what this one wrote. The write is skipped under the
-        // start lock, with which the daemon makes the binary non-executable, because this start will
-        // then fail.
+        // Store the binary's digest before the binary opens the data. Otherwise, after a power loss, the
+        // supervisor could fall back to an older binary that cannot read what this one wrote. Skip the
+        // write if the daemon has made the binary non-executable (the start lock), because this start
+        // will fail and open no data.
         let earlier = self.state.last_binary.replace(program.digest);
         if earlier != Some(program.digest) && !start_lock::is_locked(&self.settings.install()) {
             self.state_file.write(self.state.clone()).await;
         }
-        // A fallback binary is stored in the daemon's private directory. A release that consists of
-        // several files (`release_link` is set) is stored elsewhere.
+        // A saved binary is in the daemon's private directory, which the database's user cannot enter, so
+        // `DatabaseProcess::start` must open the file for that user. The exception is a release of
+        // several files (`release_link` is set), which is saved elsewhere.
         let is_private = program.fallback_reason.is_some() && self.settings.release_link.is_none();
         let log = &self.settings.log;
         let database = DatabaseProcess::start(&program.path, is_private, &launch, log).await;
@@ -467,8 +474,7 @@ impl SupervisorLoop {
         let running_digest = run_blocking(move || {
             proc::open_executable(pid).and_then(|file| digests.hash_file(&file))
         });
-        // If the file was replaced between the check and the start, an unverified binary is
-        // running.
+        // If the file was replaced after `select_binary` hashed it, an unverified binary is running.
         if let Ok(running_digest) = running_digest.await
             && running_digest != program.digest
         {

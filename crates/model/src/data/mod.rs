@@ -1,8 +1,8 @@
 //! The values that the data checks exchange and report. Nothing here performs I/O.
 //!
-//! The *data checks* keep a restart from losing the database's data. A host counts the records,
-//! tries the new binary on a copy, copies the files, and counts again after the restart. The `node`
-//! crate makes the decisions, and the `host` crate carries them out.
+//! The *data checks* keep a restart from losing the database's data. A host tries the new binary on a
+//! scratch copy of the data, counts the records, saves the files for a rollback, and counts again after
+//! the restart. The `node` crate makes the decisions, and the `host` crate carries them out.
 //!
 //! | Module | Contents |
 //! |---|---|

@@ -1,9 +1,10 @@
 //! Defines `Start`, the result of the data checks if they allow a restart. It lists the files to
 //! restore before the binary starts, and what the checks have learned about that binary.
 //!
-//! The *target* is the binary to start. A *copy* is a saved state of the data directory, and a
-//! *model* is a kind of data, such as `sql`. A rollback restores a model from a copy if the target
-//! cannot read its live files. A *trial* finds that out, by running the target on scratch files.
+//! The *target* is the binary to start. A *copy* is a saved state of the data directory, and a *model* is
+//! a kind of data, such as `sql`. A *trial* runs the target on a scratch copy of the files, and counts
+//! the records that it finds. If the trial of a rollback shows that the target cannot read a model's live
+//! files, the rollback restores that model from a copy.
 
 use std::collections::BTreeSet;
 
@@ -19,21 +20,20 @@ use super::reasons::Finding;
 pub struct Start {
     /// The restores to run, in order.
     pub restores: Vec<Restore>,
-    /// `restores` has one entry, which puts back the whole-directory copy that `--back-up-data` made.
-    /// That deliberately discards all later writes, so the record counts are not compared after the
-    /// start.
+    /// True if `restores` has a single entry, which puts back the copy of the whole directory that
+    /// `--back-up-data` made. That restore deliberately discards all later writes, so the record counts
+    /// are not compared after the start.
     #[serde(rename = "restores_whole_directory")]
     pub restores_backup: bool,
-    /// Some models, such as the secrets, are assumed to exist only in memory and to be lost at a
-    /// restart. These are the ones whose records the target still had in its trial. `None` if there was
-    /// no trial.
+    /// The models that are assumed to exist only in memory, such as the secrets, but whose records the
+    /// target still had after its start in the trial. `None` if there was no trial.
     pub survivors: Option<BTreeSet<String>>,
-    /// The record counts of a rollback's target in its trial, without the models that it could not
-    /// read.
+    /// In a rollback, the record counts that the target reported in its trial, without the models that it
+    /// could not read. The host keeps them for its next decision about the same rollback.
     #[serde(default)]
     pub readable: Option<Reading>,
-    /// The top-level names in the data directory that belong to no model, and that a trial has
-    /// already found safe for this change of binary. See `other_files`.
+    /// The top-level files and directories of the data directory that belong to no model, and that are
+    /// safe under this change of binary. A trial has shown that, so they need no further trial.
     #[serde(skip)]
     pub cleared_entries: BTreeSet<String>,
     /// What the checks have to tell the operator.
@@ -54,10 +54,10 @@ pub struct Restore {
 
 impl Start {
     /// Returns the copy from which this start restores the earlier data of selected models, if there is
-    /// one.
+    /// one. If a rollback also restores files that belong to no model, it takes them from the same copy.
     ///
-    /// A *converted* copy does not count. It holds a model's current data, rewritten in a format that
-    /// an older binary can read.
+    /// A *converted* copy is never returned, because it holds no earlier data. It holds a model's current
+    /// data, rewritten in a format that an older binary can read.
     pub fn restored_copy(&self) -> Option<&CopyId> {
         let restore = self
             .restores
@@ -66,14 +66,14 @@ impl Start {
         Some(&restore.copy)
     }
 
-    /// Whether every file returns to the *origin*: the last verified data, which was copied before the
-    /// update's first attempt. The restore of a `--back-up-data` copy also replaces every file, but
-    /// does not count.
+    /// Whether this start restores every file from the copy of the *origin*: the last verified data,
+    /// which the host copied before it first started the new binary. False for the restore of a
+    /// `--back-up-data` copy, although that replaces every file too.
     pub fn returns_to_origin(&self) -> bool {
         !self.restores_backup && self.restores.iter().any(|it| it.models.is_none())
     }
 
-    /// Returns the start that follows the restore of a `--back-up-data` copy.
+    /// Returns a `Start` that first restores every file from `copy`, which `--back-up-data` made.
     pub fn on_whole_copy(copy: &CopyId) -> Self {
         Self {
             restores: vec![Restore::everything(copy)],

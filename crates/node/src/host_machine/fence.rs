@@ -48,8 +48,8 @@ impl Host {
     pub fn is_restart_progressing(&self, now_ms: u64) -> bool {
         let in_flight = self.ledger.in_flight.as_ref();
         let is_recovering = in_flight.is_some_and(|it| it.owner == EffectOwner::IsolatedRecovery);
-        // The host is restarting the database on its own, outside a plan, usually because it has no
-        // quorum.
+        // The host is restarting the database or restoring an earlier binary outside any plan, usually
+        // because it has lost contact with the quorum.
         if is_recovering || self.ledger.is_restoring() {
             return true;
         }
@@ -60,7 +60,8 @@ impl Host {
         let applied = self.memory.applied.as_ref();
         let is_plan_active = applied.is_none_or(|applied| applied.is_plan_active);
         match work.phase {
-            // `Drained` is where an operator's drain rests, so no restart is in progress.
+            // A node that an operator has only drained stays at `Drained`, and no restart follows. Every
+            // other step counts as progress.
             Phase::At(step) => step != Step::Drained,
             Phase::Reverting(_) => true,
             // The work has not begun, and waits for a permit, which only an active plan grants.
@@ -84,7 +85,8 @@ fn has_not_started(context: &StepContext, work: &Work, step: Step, class: Class)
             let was_attempted = failure.is_some_and(|failure| !failure.is_refusal);
             RestartPart::from(work.progress.part) == RestartPart::Start && was_attempted
         }
-        // A process that is only slow, or that lacks data, has started.
+        // Verification also fails if the process is slow or lacks data. Those are not failed starts, so
+        // only an exit counts.
         (Step::Verifying, Class::HealthGateFailed) => {
             context.ledger.data.missing_data.is_none() && has_exited(context.memory)
         }
@@ -103,15 +105,19 @@ fn has_exited(memory: &Memory) -> bool {
     probe.is_down() || was_restarted || memory.has_crashed(probe)
 }
 
-/// Whether the work rolls the last verified binary back to the files that it wrote itself. Neither the
-/// binary nor the data can then explain a failed start.
+/// Whether the work is a rollback that starts the last verified binary on the files that this binary
+/// wrote itself. Neither the binary nor the data can then explain a failed start.
 fn starts_on_own_files(work: &Work) -> bool {
     let protection = work.restart.protection;
     protection.is_some_and(|protection| protection.may_step_aside)
 }
 
-/// Schedules the last attempt instead of failing the work, if the rules may have caused the failure.
-/// Returns `None` if the work must fail.
+/// Schedules the last attempt instead of failing the work, if the firewall rules may have caused the
+/// failure. Returns `None` if the work must fail.
+///
+/// The rules are suspected only if they are in place (`holds_writes`), and the binary has failed to start
+/// on its own files. The host must also be free to repeat a start without the leader (`is_independent`),
+/// which it is not in a hard fork or after the restore of a database backup.
 pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) -> Option<Flow> {
     let work = context.work()?;
     let is_fenced = context.ledger.data.holds_writes;
@@ -128,8 +134,8 @@ pub(super) fn step_aside(context: &mut StepContext, step: Step, class: Class) ->
     Some(Flow::Continue)
 }
 
-/// Makes the last attempt, or fails the work if that start has failed. Returns `None` unless the
-/// attempt is due.
+/// Runs the start of a last attempt that is due. If that start returns an error, the attempt stays due,
+/// and the next call fails the work with that error. Returns `None` if no attempt is due.
 pub(super) fn drive_last_attempt(
     context: &mut StepContext,
     work: &Work,
@@ -158,22 +164,23 @@ pub(super) fn last_attempt_started(context: &mut StepContext) {
     context.memory.begin_verification();
 }
 
-/// Runs whenever work fails. If an update's release has failed to start, this remembers the plan. If
-/// the previous binary then also fails to start in that plan's rollback, this reports that the host is
-/// at fault, and not the release.
+/// Compares the failure of an update with that of its rollback. Runs whenever work fails.
 ///
-/// That conclusion requires that the rollback has restored the previous binary's own files. On files
-/// that the release has changed, the release could still be the cause of the second failure.
+/// If an update's release has failed to start, this stores the plan's ID in `failed_start_in`. If the
+/// previous binary then also fails to start in the same plan's rollback, this reports that the host is at
+/// fault, and not the release. The previous binary must have been started on its own files, because files
+/// that the release has changed could explain the second failure.
 pub(super) fn compare_failed_starts(context: &mut StepContext, step: Step, class: Class) {
     let Some(work) = context.work() else {
         return;
     };
-    // A last attempt is made only after a failed start.
+    // A last attempt is made only after a failed start, so it counts as a failed start too.
     let has_failed_to_start =
         has_not_started(context, work, step, class) || work.restart.last_attempt.is_some();
     let failure = work.progress.failure.as_ref();
     let is_daemon_at_fault = failure.is_some_and(|failure| failure.is_own);
-    // A restart plan has only one binary, so there is nothing to compare.
+    // The failure says nothing about the binary if the daemon caused it. A plan that only restarts the
+    // node (`intent.restart`) has a single binary, so there is nothing to compare.
     let is_evidence = has_failed_to_start && !is_daemon_at_fault && !work.intent.restart;
     let plan = work.intent.plan;
     if !matches!(work.intent.goal, Goal::Rollback { .. }) {
@@ -192,7 +199,9 @@ pub(super) fn report_own_fault(context: &mut StepContext) {
     spare_release(context, RULES_WERE_THE_CAUSE);
 }
 
-/// Tells the operator and the leader that the host caused the failure, and not the release.
+/// Sends two reports: a note that gives the operator the reason `why`, and `Report::SteppedAside`, which
+/// tells the leader not to quarantine the release. That report is used for both causes, whether or not
+/// the host has stepped aside.
 fn spare_release(context: &mut StepContext, why: &'static str) {
     let findings = vec![NodeFinding::notice(why)];
     reports::report(context, Report::data(findings, false));

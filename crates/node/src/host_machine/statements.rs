@@ -4,14 +4,17 @@
 //! statements whenever `Host::wants_statements` is true. The differences between readings form a
 //! *history*. During an update:
 //!
-//! 1. The history up to the swap of the binary becomes the *baseline*, which the ledger stores.
-//! 2. The history starts over in the *soak*, the time for which the updated node must stay healthy. That
-//!    leaves out the *replay*, in which the host applies the writes that peers sent during the restart.
+//! 1. The history up to the swap of the binary becomes the *baseline*. The ledger stores it in the
+//!    *work*, the host's progress on this update.
+//! 2. After the restart comes the *soak*, the time for which the updated node must stay healthy. The
+//!    history is cleared when the soak begins. That leaves out the statements of the *replay*, in which
+//!    the host applies the writes that peers sent during the restart.
 //! 3. At the end of the soak, the host compares the history with the baseline, and reports the result as
-//!    a *judgement*. The cluster pauses the plan if the share of failures rose.
+//!    a *judgement*. The cluster pauses the plan if the share of failures rose (`Verdict::Rose`).
 //!
-//! A *canary*, one of the first nodes of a plan, is judged again until the plan moves on to the other
-//! nodes. A `Generation` identifies one update of this node.
+//! A plan can update a few nodes first, its *canaries*, and wait before it updates the others. A canary
+//! stays under watch after its soak, and gets a second judgement when its failures rise or the plan moves
+//! on. A `Generation` identifies one update of this node.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::ids::Generation;
@@ -30,7 +33,8 @@ use super::ledger::{Phase, Work};
 use super::memory::{Host, Memory};
 use super::reports;
 
-/// Outside a roll, readings are rare, because an Aegis without users logs a warning for each.
+/// The time between readings outside a roll. It is long because each reading makes Aegis log a warning if
+/// it has no user accounts.
 const IDLE_INTERVAL: Millis = Millis(60_000);
 const READ_INTERVAL: Millis = Millis(10_000);
 const RETRY_INTERVAL: Millis = Millis(1_000);
@@ -45,6 +49,7 @@ enum Milestone {
     Granted,
     SoakStart,
     SoakEnd,
+    /// The plan has moved on from its canaries to the other nodes.
     CanaryEnd,
 }
 
@@ -57,11 +62,11 @@ pub(super) struct Tracker {
     attempted_ms: Option<u64>,
     /// When the last successful attempt began.
     read_ms: Option<u64>,
-    /// The last reading, and the process that it describes.
+    /// The last reading. `process` is the database process that it came from.
     counters: Counters,
     process: Option<Process>,
     history: History,
-    /// The update in whose soak the history started over.
+    /// The update for whose soak the history was last cleared.
     restarted_for: Option<Generation>,
     /// The latest milestone, and when it was reached.
     milestone: Option<(Generation, Milestone)>,
@@ -72,12 +77,13 @@ impl Tracker {
     /// Adds the statements since the last reading to the history, except those that the daemon has sent
     /// itself (`Counters::own`). The first reading of a soak only clears the history.
     ///
-    /// `soaked` is the generation of an update that has reached its soak and awaits a judgement.
+    /// `soaked` is the generation of the current update if that update has reached its soak and still has
+    /// a judgement to come.
     fn record(&mut self, counters: Counters, process: Option<Process>, soaked: Option<Generation>) {
         let own = counters.own.minus(self.counters.own);
         let is_first_in_soak = soaked.is_some() && self.restarted_for != soaked;
-        // A new database process counts from zero, so its counters cannot be compared with the last
-        // reading.
+        // A new database process counts from zero, so the last reading can be subtracted only if it came
+        // from the same process.
         let continues_last_reading =
             self.process == process && counters.all.total >= self.counters.all.total;
         if is_first_in_soak {
@@ -87,8 +93,9 @@ impl Tracker {
             self.history
                 .record(counters.all.minus(self.counters.all).minus(own));
         } else if soaked.is_none() {
-            // The database has restarted outside a soak, as in a rollback. Drop the history, or the
-            // errors of the rolled-back release would raise the baseline and hide those of the next one.
+            // The database has restarted outside a soak, as in a rollback. Clear the history. Otherwise
+            // the failures of the rolled-back release would enter the next update's baseline, and would
+            // hide that update's failures.
             self.history = History::default();
             self.history.record(counters.all.minus(own));
         }
@@ -119,8 +126,8 @@ impl Tracker {
     /// Compares the statements since the start of the soak with `baseline`.
     fn judge(&self, generation: Generation, baseline: Baseline) -> Judgement {
         let is_counting = self.restarted_for == Some(generation);
-        // Judge a canary's most recent statements alone first, so that a long healthy period does not
-        // hide new failures.
+        // For a canary's second judgement, first compare only the most recent statements with the
+        // baseline. In the whole history, a long healthy period could hide new failures.
         if is_counting && self.milestone == Some((generation, Milestone::CanaryEnd)) {
             let recent = judge(baseline, Some(self.history.recent()));
             if recent.verdict == Verdict::Rose {
@@ -128,8 +135,9 @@ impl Tracker {
             }
         }
         let judgement = judge(baseline, is_counting.then(|| self.history.sum()));
-        // Without a current reading, the older ones can show a rise, but cannot rule one out. Any other
-        // verdict is therefore replaced with the one for missing counters.
+        // If no reading has succeeded since the latest milestone, the history lacks the newest
+        // statements. It can still prove a rise, but cannot rule one out. Unless it shows a rise, judge
+        // as if the counters could not be read.
         if self.is_current() || judgement.verdict == Verdict::Rose {
             judgement
         } else {
@@ -151,7 +159,8 @@ impl Host {
         };
         let is_due =
             |at_ms: u64| at_ms < tracker.milestone_ms || now_ms.saturating_sub(at_ms) >= interval.0;
-        // These steps include the replay, whose statements are not counted.
+        // Take no reading during the restart. These steps include the replay, whose statements must not
+        // be counted.
         let is_restarting = matches!(
             self.ledger.step(),
             Some(Step::Restarting | Step::Verifying | Step::Rejoining)
@@ -168,7 +177,8 @@ impl Host {
     }
 }
 
-/// Returns for how long the plan wants this node to be watched.
+/// Returns how long the active plan wants this node's statements watched: not at all (`Off`), until the
+/// end of the soak (`Soak`), or until the plan moves on from its canaries (`Canary`).
 fn watch(memory: &Memory) -> Watch {
     memory
         .applied
@@ -202,7 +212,8 @@ pub(super) fn handle_reading(
 }
 
 /// Advances the check after every input to the state machine. Before the swap, it keeps the stored
-/// baseline up to date. In the soak, it asks for the first reading. After the update, it judges a canary.
+/// baseline up to date. In the soak, it records `Milestone::SoakStart`, which makes a reading due at
+/// once. After the update, it watches a canary.
 pub(super) fn track(context: &mut StepContext) {
     let now_ms = context.now.ms;
     let Some(work) = &mut context.ledger.work else {
@@ -237,7 +248,8 @@ fn is_judged(memory: &Memory, work: &Work) -> bool {
     is_update && watch(memory) != Watch::Off && memory.statements.is_supported && !may_lose_tables
 }
 
-/// Reports the last judgement of an updated canary, as soon as its failures rise or the plan moves on.
+/// Reports a canary's second judgement as soon as its failures rise or the plan moves on, and ends the
+/// check by clearing the baseline.
 fn watch_canary(context: &mut StepContext, generation: Generation, baseline: Baseline) {
     let now_ms = context.now.ms;
     let has_plan_moved_on = watch(context.memory) != Watch::Canary;
@@ -253,7 +265,8 @@ fn watch_canary(context: &mut StepContext, generation: Generation, baseline: Bas
     }
 }
 
-/// Reports the judgement at the end of the soak. Returns false while it waits for a reading.
+/// Reports the judgement at the end of the soak, and ends the check unless the node is a canary whose
+/// failures have not risen. Returns false if the soak must first wait for a current reading.
 pub(super) fn conclude_soak(context: &mut StepContext, work: &Work) -> bool {
     let Some(baseline) = work.statement_baseline else {
         return true;

@@ -1,8 +1,8 @@
-//! Directs the listener through one planned restart.
+//! Directs the listener through one planned restart of the database.
 //!
-//! The *listener* is a separate process. While it is *held*, it keeps clients from the database
-//! (the *fence*) and stores the writes that peers replicate. Once it is *released*, it replays
-//! those writes and lets clients in.
+//! The *listener* is a separate process. While it is *held*, its firewall rules keep clients from the
+//! database (the *fence*), and it stores the writes that peers replicate. Once it is *released*, it
+//! replays those writes and lets clients in.
 //!
 //! | Method | When it runs |
 //! |---|---|
@@ -11,13 +11,16 @@
 //! | `before_stop` | Just before the database is stopped |
 //! | `replay` | After the restarted database has passed its checks |
 //!
-//! `State::restart_coverage` stores the listener's settings from `hold` until `replay`, so that a retry
-//! or a restarted daemon continues with the same settings. `Standby` starts the listener and keeps it
-//! running for the rest of the plan. The *record* of `Standby` collects the notes and possible losses for
-//! the operator.
+//! `State::restart_coverage` is set from `hold` until `replay`. It stores the listener's settings, so
+//! that a retry or a restarted daemon continues with the same ones.
 //!
-//! If the database does not start even in a rollback, the host tries once more without the firewall
-//! rules. `State::has_stepped_aside` is set if that attempt has started the database.
+//! `Standby` starts the listener, and keeps it running for the rest of the plan. It also watches for
+//! *outages*, in which neither the database nor the listener receives the peers' writes. Its *record* is
+//! stored state that collects the notes and the possible losses to report to the operator.
+//!
+//! If the database does not start even in a rollback, the firewall rules may be the cause. The host then
+//! *steps aside*: it tries once more without the rules. `State::has_stepped_aside` is set if that attempt
+//! has started the database.
 
 use std::time::Duration;
 
@@ -62,8 +65,9 @@ impl FenceControl {
     /// Returns whether the restart will have a fence at which clients wait.
     pub(crate) async fn prepare_listener(&self) -> Result<bool, DataError> {
         let mut state = self.state_file.lock().await?;
-        // The fence protects the record counts before and after the restart, so a database that cannot be
-        // counted gets no early start of the listener.
+        // Skip the early start if this database cannot be fenced. Also skip it if the database's data
+        // cannot be counted, because the fence exists to keep clients from changing the data between the
+        // counts before and after the restart.
         if !self.site.adapter.can_refuse_clients() || state.records.is_uncountable() {
             return Ok(false);
         }
@@ -99,7 +103,7 @@ impl FenceControl {
             }
         };
         let Some(mut settings) = found else {
-            // A listener would have nothing to do for this database.
+            // A listener would neither shut clients out of this database nor store writes for it.
             return Ok(());
         };
         match self.start_and_hold(state, &mut settings).await {
@@ -139,8 +143,9 @@ impl FenceControl {
     /// Holds the listener again, in case it has exited since `hold`, and waits until the node's own
     /// last writes have reached its peers.
     ///
-    /// A failure does not prevent the stop, because the binary is already swapped and a rollback
-    /// would need a stop too. The outage is then reported as a possible loss.
+    /// A failure is only logged, and the stop goes ahead: the binary is already swapped, and a rollback
+    /// would need a stop too. If the listener is missing while the database is down, `Standby` reports
+    /// that outage as a possible loss.
     pub(crate) async fn before_stop(&self) {
         let prepare = async {
             let mut state = self.state_file.lock().await?;
@@ -149,9 +154,9 @@ impl FenceControl {
                 await_outgoing_writes(&self.site, &state).await;
                 let mut record = self.standby.lock_record().await?;
                 record.restarted_by = self.site.link.active_plan().map(|plan| plan.id);
-                // `Standby` finds missed writes by regularly checking whether the database and the
-                // listener are running. Check once more now. Otherwise it might never see that a newly
-                // started listener was running before the stop.
+                // `Standby` finds outages by regularly checking whether the database and the listener are
+                // running. Check once more now. Otherwise it might never see that a newly started
+                // listener was running before the stop.
                 record.observe().await;
                 record.save().await?;
             }
@@ -163,7 +168,8 @@ impl FenceControl {
     }
 
     /// Releases the listener, and waits until it has replayed the stored writes and clients can
-    /// connect again. Returns the notes and losses for the plan. Safe to repeat.
+    /// connect again. Then compares the tables' row counts with the peers', and clears
+    /// `State::restart_coverage`. Returns the notes and losses for the plan. Safe to repeat.
     pub(in crate::protection) async fn replay(
         &self,
         state: &mut StateGuard<'_>,
@@ -178,14 +184,16 @@ impl FenceControl {
                 row_findings = compare_for_plan(&self.site, row_gaps).await.findings();
             }
         } else {
-            // No restart has held the listener, but it may have stored writes during a drain.
+            // No restart has held the listener. But the listener also runs during a drain without a
+            // restart, so wait for the replay of any writes that it stored then.
             self.standby.finish_drain(REPLAY_TIMEOUT).await?;
         }
 
         let mut record = self.standby.lock_record().await?;
-        // If the database started only once the rules were removed, the outcome says so, and the host
-        // blames the rules for the failure instead of the release. But if the host had already given up
-        // on the restart, the database recovered later, which proves nothing about the rules.
+        // If the database started only after the host stepped aside, the outcome says so, and the host
+        // then blames the firewall rules for the failure instead of the new binary. The exception is a
+        // restart that the host had already given up on: a database that recovers after that proves
+        // nothing about the rules.
         let has_stepped_aside =
             std::mem::take(&mut state.has_stepped_aside) && !self.has_given_up();
         // If the listener had to refuse waiting clients, report that instead of the length of their wait.
@@ -201,10 +209,10 @@ impl FenceControl {
         }
         record.note(row_findings.into_iter().map(Note::Rows));
 
-        // Return the losses that must pause the plan: writes that the listener dropped because its store
-        // was full. They also stay in the record, because the daemon could be killed before this outcome
-        // reaches the ledger. The cluster may thus receive such a loss twice. It merges the two reports,
-        // and they state no number of records that the merge could double.
+        // The plan must pause if the listener ran out of space and dropped writes. Return those losses,
+        // but also leave them in the record, because the daemon could be killed before this outcome
+        // reaches the ledger. The cluster may therefore receive a loss twice. That is harmless: it merges
+        // the two reports, and neither contains a count that would be added up.
         let mut lost = record.unreported.clone();
         lost.retain(pauses_plan);
         Ok(DataOutcome {
@@ -224,7 +232,7 @@ impl FenceControl {
         listener: &ListenerSettings,
     ) -> Result<Option<Note>, DataError> {
         let control = self.site.control();
-        // An interrupted attempt may already have released the listener, which ends its fence.
+        // The listener has a fence now, or had one until an interrupted attempt released it.
         let had_fence =
             control.fence().is_some() || (listener.refuses_clients && control.is_released());
         let have_clients_waited = self.site.clients_wait && had_fence && !state.has_stepped_aside;

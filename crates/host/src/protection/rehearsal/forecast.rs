@@ -2,7 +2,8 @@
 //!
 //! The figures come from the last real restart and from the *rehearsal*, which times a restart by
 //! running the binaries on a copy of the data (a *trial*). The host reports them to the cluster, which
-//! estimates a plan's duration from them. It also warns the operator if clients would wait too long.
+//! estimates a plan's duration from them. The host also warns the operator if clients would wait too long
+//! for the restart.
 
 use std::time::Duration;
 
@@ -16,8 +17,9 @@ use serde::{Deserialize, Serialize};
 use crate::protection::rollback_forecast::RollbackForecast;
 use crate::protection::session::Session;
 
-/// The expected times of this node's restart and rollback. They are part of the stored `State`,
-/// because a plan can wait days for its window, and a rollback can come later still.
+/// The expected times of this node's restart and rollback. They are stored on disk, as part of `State`,
+/// because the daemon may restart before they are needed: a plan can wait days for its maintenance
+/// window, and a rollback can come later still.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Forecasts {
@@ -31,7 +33,8 @@ pub(crate) struct Forecasts {
     /// process manager takes.
     expected_ms: Option<u64>,
     rollback: RollbackForecast,
-    /// The longest time that a trial's process has taken to save its data and exit.
+    /// The longest time that a database process in a trial has taken to save its data and exit. The host
+    /// uses it to decide how long to wait before it kills a database that hangs in a stop.
     #[serde(skip_serializing_if = "Option::is_none")]
     longest_save_ms: Option<u64>,
 }
@@ -85,11 +88,13 @@ impl Forecasts {
 }
 
 impl Session<'_> {
-    /// Stores the forecasts that follow from the rehearsal that this session (one step of the data
-    /// checks) has just run. `findings` are that rehearsal's notes, which include the old binary's
-    /// restart time. Does nothing unless a trial has timed the restart.
+    /// Stores the forecasts from the rehearsal that has just run. A `Session` is one step of the data
+    /// checks, and its `observations` hold what that rehearsal measured. `findings` are the rehearsal's
+    /// notes, which include the old binary's restart time. Does nothing unless a trial has timed the
+    /// restart.
     ///
-    /// Returns a warning for the operator if clients will have to wait long for the restart.
+    /// Returns a warning for the operator if clients will have to wait long for the restart. Also sets
+    /// `observations.will_fail_requests`, which decides whether that warning pauses the plan.
     pub(in crate::protection) async fn record_forecast(
         &mut self,
         task: &DataTask,
@@ -97,8 +102,8 @@ impl Session<'_> {
         findings: &[Finding],
     ) -> Option<Finding> {
         let times = self.observations.times?;
-        // Clients already wait before the stop, while the host counts the live records and converts any
-        // data for an older binary.
+        // Clients start to wait before the database stops. In that time the host counts the live records
+        // and, in a rollback, converts any data into a format that the older binary can read.
         let live_count = self.observations.live_count_time.unwrap_or_default();
         let before_stop = live_count + self.observations.conversion;
         let restart = times.client_wait(before_stop, probing_time(task, deadlines));
@@ -106,9 +111,10 @@ impl Session<'_> {
         let load = &self.observations.load;
         tracing::info!(forecast_ms, ?live_count, ?times, ?load, "timed the restart");
 
-        // A forecast that clients' requests will fail pauses the plan for the operator's review. Other
-        // work on the machine inflates the forecast, so `will_fail_requests` allows that pause only if
-        // requests would still fail after the delay from that work is subtracted.
+        // If the restart takes so long that waiting requests will fail, the plan pauses for the
+        // operator's review. Other load on the machine inflates the forecast, and must not cause a
+        // needless pause. So pause only if requests would still fail without the delay from that load.
+        // `undisturbed` subtracts the delay, or returns `None` if the load was too high, or not measured.
         let without_delay = load.undisturbed(restart);
         let warning = without_delay.and_then(|it| Finding::of_wait(it.as_millis() as u64));
         self.observations.will_fail_requests =
@@ -147,8 +153,8 @@ impl Session<'_> {
 }
 
 /// Returns the time from the first to the last of the health probes that the restarted database must
-/// pass. A rollback probes in quick succession, so its time counts as zero, unless the operator has set
-/// an interval.
+/// pass. The result is zero for a rollback, which sends its probes in quick succession, unless the
+/// operator has set a probe interval.
 fn probing_time(task: &DataTask, deadlines: &Deadlines) -> Duration {
     let has_default_interval = deadlines.health_interval == Deadlines::default().health_interval;
     if task.is_rollback && has_default_interval {

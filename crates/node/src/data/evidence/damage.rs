@@ -1,20 +1,21 @@
-//! Finds losses by comparing what the *target*, the binary to start, reads with the data as it was
-//! before.
+//! Finds the data that the *target*, the binary to start, would lose. It compares what the target can
+//! read with what the data held earlier.
 //!
 //! A *model* is a kind of data, such as `sql`. A *reading* is what one binary finds in each model, and a
 //! *trial* takes a reading on a scratch copy of the files. A binary is *verified* once it has passed the
 //! data checks after its start.
 //!
-//! The `unreadable` module normally compares the target with the binary that wrote the files. That is not
-//! enough if the writer no longer starts, or is unverified and so may itself have lost data. This module
-//! then uses an earlier reading. Clients may have deleted records since, so a lower count alone proves
-//! nothing. Only *damage* counts, which no client can cause:
+//! Normally the `unreadable` module finds losses, by comparing the target's reading with that of the
+//! binary that wrote the files. That is not enough if this writer no longer starts, or is unverified and
+//! so may itself have lost data. In those cases, this module compares the target's reading with an
+//! earlier one. Clients may have deleted records since then, so a lower count alone proves nothing. The
+//! only proof of a loss is *damage*, which no client can cause:
 //!
 //! | Damage | The target, in its trial |
 //! |---|---|
-//! | An unread file | Has the model, but gets no record from the file |
-//! | An ignored file | Lacks the model, although the file has content |
-//! | A vanished model | Counts no record, and no file confirms that the model is empty |
+//! | An unread file | Supports the file's model, but gets no record from the file |
+//! | An ignored file | Does not support the file's model, although the file has content |
+//! | A vanished model | Counts no record in a model that had some, and no file shows that it was emptied |
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -25,10 +26,11 @@ use super::facts::Facts;
 use super::questions::Stop;
 use super::situation::Situation;
 
-/// Returns the damage that the target's reading shows in the models that are stored in files.
+/// Returns the damage that the target's reading shows. Models that exist only in memory are left out.
 ///
-/// Damage from before the update is no loss. The target is therefore compared with a *baseline*, the best
-/// earlier reading that is available:
+/// A file that was already unread or ignored before the update is not the target's fault. The target's
+/// reading is therefore compared with a *baseline*, the first of these earlier readings that is
+/// available:
 ///
 /// | Baseline, in order | Reported |
 /// |---|---|
@@ -41,8 +43,8 @@ pub(super) fn find(facts: &Facts, target: &Reading) -> Result<Vec<Loss>, Stop> {
     let all_bad_files = bad_files_since(&Reading::default());
     let mut damage = match &facts.earlier {
         Some(verified) => merge(verified.damaged_by(target), verified.ignored_by(target)),
-        // A trial of the copy could only show that a bad file was already bad. No file is bad, so skip
-        // it.
+        // A *bad* file is one that is unread or ignored. A trial of the copy could only show that such a
+        // file was already bad before, so skip the trial if there is none.
         None if all_bad_files.is_empty() => Vec::new(),
         None => ask_to_read_newest_copy(facts)?.map_or(all_bad_files, bad_files_since),
     };
@@ -62,14 +64,16 @@ fn ask_to_read_newest_copy(facts: &Facts) -> Result<Option<&Reading>, Stop> {
     Ok(facts.ask_for_trial(trial)?.reading().ok())
 }
 
-/// Returns the losses that remain after an unverified binary has run while clients could reach it
-/// (`Situation::Exposed`), and nothing in any other situation. They are the records that this binary
-/// lacked and that the target does not bring back, and the damage from `find`. `unverified` is the
-/// unverified binary's current reading, if there is one.
+/// Returns the losses that would remain after the target's start, if clients may already have written
+/// through an unverified binary (`Situation::Exposed`). Returns an empty list in any other situation.
 ///
-/// `Exposed::suspect` is not used. It names the models in which an even earlier start lacked records.
-/// Those may have returned since, so it proves no loss. The checks after the target's start cover those
-/// models.
+/// `missing` lists the records that the unverified binary lacked after its start. The result has those
+/// that the target does not bring back, and the damage from `find`. `unverified` is the unverified
+/// binary's current reading, if there is one.
+///
+/// `Exposed` also has a field `suspect`, the models in which an even earlier start lacked records. It is
+/// ignored here, because those records may have returned since. The checks after the target's start cover
+/// those models.
 pub(super) fn left_by_unverified_binary(
     facts: &Facts,
     target: &Reading,
@@ -85,8 +89,9 @@ pub(super) fn left_by_unverified_binary(
             still_missing.push(loss.clone());
             continue;
         };
-        // If the unverified binary's count is back at the verified one, clients may have written new
-        // records in place of the lost ones. The loss then stands even if the target has a full count.
+        // If the unverified binary now counts as many records as the verified reading, clients may have
+        // written new records that mask the lost ones. A full count by the target then does not prove
+        // that the lost records are back, so the loss is still reported.
         let has_full_count = |now: &Reading| verified.loss(&loss.model, now).is_none();
         let may_be_masked = loss.records().is_some() && unverified.is_some_and(has_full_count);
         match verified.loss(&loss.model, target) {

@@ -1,16 +1,16 @@
 //! Counts a restarted database, and compares it with what it should hold. The `verify` step calls
 //! `Check::compare` before the node returns to rotation.
 //!
-//! This file holds the order of the steps. `expected` works out what the database should hold, and `trials`
-//! counts saved files. `judge` turns the differences into a `Verdict`: the losses that keep the node out of
-//! rotation, and the findings (notes) for the operator.
+//! This file holds the order of the steps. The submodule `expected` works out what the database should
+//! hold, and the submodule `trials` counts saved files. `judge` turns the differences into a `Verdict`:
+//! the losses that keep the node out of rotation, and the findings (notes) for the operator.
 //!
 //! | Term | Meaning |
 //! |---|---|
 //! | Origin | The state before the restart: the last verified binary, its counts, and the copy of its files |
 //! | Reading | One binary's record counts, by *model* (kind of data) |
 //! | Trial | A run of a binary on a scratch copy of some files, to get its reading of them |
-//! | Fence | An unbroken period in which clients are shut out. It proves that none has written |
+//! | Fence | An unbroken period in which clients are shut out, so that no client can have written |
 //! | Carry | The export of what the database holds only in memory, such as secrets, for its next process |
 
 mod expected;
@@ -27,7 +27,7 @@ use crate::data::records::{Records, Restart};
 pub(super) struct Check<'a, H> {
     pub host: &'a mut H,
     pub records: &'a mut Records,
-    /// The stored record of the restart, as it was when `verify` began.
+    /// The stored state of the restart, as it was when `verify` began.
     pub restart: &'a Restart,
     pub binary: Digest,
 }
@@ -39,7 +39,8 @@ impl<H: DataHost> Check<'_, H> {
     /// Returns the verdict, and the restarted database's reading if it could be counted. An error leaves
     /// the data unverified, and the caller tries again.
     pub(crate) async fn compare(&mut self) -> Result<(Verdict, Option<Reading>), DataError> {
-        // The restore of a `--back-up-data` copy has discarded the origin's data on purpose.
+        // A rollback that restores a `--back-up-data` copy discards the later writes on purpose, so there
+        // is nothing to compare.
         if self.restart.restores_backup() {
             return Ok((Verdict::default(), None));
         }
@@ -52,10 +53,10 @@ impl<H: DataHost> Check<'_, H> {
                 Some(reading) => reading,
                 None => return Ok((not_compared(why), None)),
             },
-            // This binary has no API for counting, and the origin has no reading. The origin may only have
-            // been down or slow before its stop. After an update, count the origin's copy in a trial: if
-            // that works, the new release has lost the ability to count, and is treated as holding no
-            // records.
+            // This binary has no API for counting, and no count was taken before the restart either. That
+            // need not mean that the previous binary lacked the API: it may have been down or slow. After
+            // an update, find out by counting the origin's copy in a trial. If that works, the new
+            // release has lost the API, and is treated as holding no records.
             Err(why @ DataError::NotCountable) if before.is_none() => {
                 if self.restart.is_update(self.binary) {
                     before = self.read_origin().await?;
@@ -65,7 +66,8 @@ impl<H: DataHost> Check<'_, H> {
                 }
                 Reading::default()
             }
-            // The origin could be counted and this binary cannot, so it is treated as holding no records.
+            // The database was counted before the restart, but this binary has no API for counting. It is
+            // treated as holding no records.
             Err(DataError::NotCountable) => Reading::default(),
             Err(why) => return Err(why),
         };
@@ -76,33 +78,36 @@ impl<H: DataHost> Check<'_, H> {
         self.require_same_process().await?;
 
         let mut expected = self.expected(before.as_ref(), is_live_count);
-        // The models whose loss does not fail the node, because it was accepted or no rollback could undo
-        // it.
+        // `tolerance` names the models whose loss does not fail the node: an operator has accepted the
+        // loss, or no rollback could undo it.
         let tolerance = self.tolerance(before.as_ref());
         let mut verdict = judge(&expected, &actual, &tolerance);
-        // Before reporting a loss, count again more slowly. That count finds out whether clients are still
-        // changing the model, which would explain the difference.
+        // Before reporting a loss, let running requests finish and count again. A `Settled` count also
+        // detects whether clients are still changing a model, which would explain the difference.
         if is_live_count && verdict.findings.iter().any(Finding::is_lost) {
             actual = self.host.count(Sampling::Settled).await?;
             verdict = judge(&expected, &actual, &tolerance);
         }
-        // A lower count fails the node only if a rollback would recover the records. `add_controls` runs
-        // trials on the saved copies to find out what a rollback would recover, and adds that to
-        // `expected`.
+        // A lower count fails the node only if a rollback would recover the records. `add_controls`
+        // counts the saved copies in trials, and adds those counts (the *controls*) to `expected`. They
+        // show `judge` what a rollback would recover.
         self.add_controls(&actual, &mut expected, &verdict).await?;
         Ok((judge(&expected, &actual, &tolerance), Some(actual)))
     }
 
     /// Counts a scratch copy of the live files in a trial, because the daemon cannot log in to the
-    /// database. A trial has its own login. Returns `None` if no trial can run and the node may serve
-    /// without a comparison.
+    /// database. A trial has its own login. `why` is the error of the failed login.
+    ///
+    /// Returns `None` if the trial yields no reading, and the node then serves without a comparison.
+    /// Fails with `why` instead if the new release has broken the login, or if the comparison is
+    /// required.
     async fn count_without_login(&mut self, why: &DataError) -> Result<Option<Reading>, DataError> {
         if *why == DataError::LoginRefused && self.release_broke_login() {
             return Err(why.clone());
         }
         let reading = self.read(Files::Live, self.binary).await?;
-        // If the origin was counted and the binary has changed, the node may not serve without a
-        // comparison.
+        // The comparison is required if the binary has changed and there is an earlier count to compare
+        // with.
         let origin = self.restart.origin();
         let must_compare = origin.reading.is_some() && self.binary != origin.binary;
         if reading.is_none() && must_compare {
@@ -124,8 +129,9 @@ impl<H: DataHost> Check<'_, H> {
             && is_same_hold(fence_at_count.as_ref(), self.host.fence().as_ref())
     }
 
-    /// Fails if the process into which the carry was imported (its *holder*) no longer runs. The count may
-    /// then come from a later process, which lacks the imported data and would show a false loss.
+    /// Fails if the database has exited since the carry was imported into it. The *holder* is the process
+    /// that received that import. The count may come from a later process, which lacks the imported data
+    /// and would show a false loss.
     async fn require_same_process(&mut self) -> Result<(), DataError> {
         if let Some(holder) = self.records.carry().holder()
             && !self.records.carry().export().is_empty()

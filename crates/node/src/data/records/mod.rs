@@ -1,6 +1,6 @@
-//! Defines `Records`, the state that the data checks keep across daemon restarts. The checks keep a
-//! restart of the database from losing data. Apart from the `Carry`, only the methods of `Records`
-//! change this state. A change is durable once the caller has stored it.
+//! Defines `Records`, the durable state of the *data checks*, which keep a restart of the database from
+//! losing data. The methods here change that state only in memory, and the caller then stores it. As a
+//! plain noun, "records" means the database's own rows, documents and so on.
 //!
 //! | Term | Meaning |
 //! |---|---|
@@ -11,11 +11,14 @@
 //! | Writer | The binary that wrote the verified files |
 //! | Copy | A saved state of the data directory |
 //! | Trial, rehearsal | A run of binaries on a scratch copy, and the trials before a task stops the node |
-//! | Carry | The record of the secrets that are exported before a stop and imported after the start |
+//! | Carry | The state of the secrets that are exported before a stop and imported after the start |
+//! | Origin | The last verified binary, reading and copy before the restart in progress |
+//! | Refusal | The checks' reason not to allow a rollback, usually that it would lose data |
 //! | Ledger | The host's own durable state, from which losses are reported to the cluster |
 //!
-//! After a crash at any point, `delays_start_of` keeps a binary from starting on half-restored files,
-//! and `needs` (in `retention`) keeps the copies that the restart needs from being deleted.
+//! The daemon can crash at any point of a restart. Two queries make it safe to resume: `delays_start_of`
+//! keeps a binary from starting on half-restored files, and `needs` (in `retention`) keeps the host from
+//! deleting a copy that the restart still needs.
 
 mod crash_watch;
 mod outbox;
@@ -52,7 +55,7 @@ use aegis_updates_model::data::{
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Records {
-    /// The database has no routes that count its data, so its restarts are not checked.
+    /// The database has no API routes that count its data, so its restarts are not checked.
     is_uncountable: bool,
     /// The binary that last ran on verified data.
     writer: Option<Digest>,
@@ -61,16 +64,17 @@ pub struct Records {
     /// The binary that was last rehearsed, and its *survivors*: the models in memory that it still had
     /// after its start in the trial.
     rehearsed: Option<(Digest, BTreeSet<String>)>,
-    /// The target and the writer of the last rehearsed rollback, and what that target can read.
+    /// The binaries of the last rehearsed rollback, as `[target, writer]`, and the target's reading of
+    /// the models that it could read.
     readable: Option<([Digest; 2], Reading)>,
     /// What earlier trials and starts showed about the files that belong to no known model.
     file_history: History,
     /// The restart in progress, until its data is verified.
     restart: Option<Restart>,
-    /// The export of what the database holds only in memory.
+    /// The state of the export and import of the secrets.
     carry: Carry,
-    /// The last plan accepted that this host misses replicated writes. The consent also covers that
-    /// plan's automatic rollback.
+    /// The operator of the last plan accepted that this node may miss replicated writes. That consent
+    /// also covers the plan's automatic rollback.
     may_miss_writes: bool,
     /// Why the last rollback was refused.
     refused_rollback: Option<Objection>,
@@ -84,15 +88,16 @@ pub struct Records {
     /// The copy from before the latest update. The ID stays here even after that copy has expired.
     #[serde(skip_serializing_if = "Option::is_none")]
     update_copy: Option<CopyId>,
-    /// For how long the daemon has run since each copy began to age. See `Records::add_age`.
+    /// The age of each copy, by which it expires. A copy starts to age when its plan has ended, and ages
+    /// only while the daemon runs.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     copy_ages_ms: BTreeMap<CopyId, u64>,
     /// The current database process and its last counts, against which the data is checked after a
     /// crash.
     #[serde(skip_serializing_if = "Option::is_none")]
     crash_watch: Option<CrashWatch>,
-    /// The SQL tables that had as many rows as on the peers at the last check. `None` while a plan
-    /// watches the node for missed writes instead.
+    /// The SQL tables that had as many rows as on the peers at the last check, from which missed writes
+    /// are detected between plans. `None` during a plan, which has its own check for missed writes.
     #[serde(skip_serializing_if = "Option::is_none")]
     level_tables: Option<LevelTables>,
     /// By how many rows each SQL table differed from the peers' after the last outage outside a plan.
@@ -108,7 +113,7 @@ pub struct Records {
     /// What is known about a binary that was installed outside a plan.
     #[serde(skip_serializing_if = "Replacement::is_empty")]
     replacement: Replacement,
-    /// What the checks between restarts have found, and the ledger does not have yet.
+    /// The results of the checks that run between restarts, until they have reached the ledger.
     #[serde(skip_serializing_if = "Outbox::is_empty")]
     outbox: Outbox,
 }
@@ -142,7 +147,8 @@ impl Records {
         &self.carry
     }
 
-    /// Returns the carry, unless the data is not checked or a planned restart is in charge of the import.
+    /// Returns the carry for an import outside a planned restart, as after a crash. Returns `None` during
+    /// a planned restart, which does its own import, and for a database whose data cannot be counted.
     pub fn carry_between_restarts(&self) -> Option<&Carry> {
         (self.restart.is_none() && !self.is_uncountable).then_some(&self.carry)
     }
@@ -157,9 +163,9 @@ impl Records {
         matches!(self.restart, Some(Restart::Started(..)))
     }
 
-    /// Whether the pending start rolls the last verified binary back to the files that it wrote itself.
-    /// If such a start fails, the host may *step aside*: retry it without the firewall rules that shut
-    /// clients out.
+    /// Whether the next start is a rollback that runs the last verified binary on the files that it wrote
+    /// itself. If that start fails, neither the binary nor the data can be the cause. The host may then
+    /// *step aside*: retry the start without the firewall rules that shut clients out.
     pub fn may_step_aside(&self) -> bool {
         self.restart().is_some_and(|it| {
             let start = it.attempts().pending.as_ref().map(|pending| &pending.start);
@@ -184,17 +190,20 @@ impl Records {
         self.restart().is_some_and(Restart::is_half_restored)
     }
 
-    /// Whether the database can count its data, and a plan with data checks has included it.
+    /// Whether the database's data can be counted, and the data checks have run on this node at least
+    /// once.
     pub const fn is_checked(&self) -> bool {
         !self.is_uncountable && self.writer.is_some()
     }
 
-    /// Whether restarts may go unchecked if the verified binary has no API routes that count its data.
-    /// That is allowed only for a database that has no stored counts. One that was counted before must
-    /// not escape the checks by losing its routes, so its rehearsal fails instead.
+    /// Whether the host may turn the data checks off if the verified binary turns out to have no API
+    /// routes that count its data. It may if they are off already, or if no stored reading has any
+    /// counts. A database that was counted before must not escape the checks by losing its routes, so its
+    /// rehearsals fail instead.
     ///
-    /// If the routes were removed on purpose, one plan with `--skip-rehearsal` ends the refusals:
-    /// its `verify` counts nothing, and so clears `last_reading`.
+    /// If the routes were removed on purpose, the operator runs one plan with `--skip-rehearsal`. The
+    /// verification after that restart has no counts and clears `last_reading`, after which this returns
+    /// true.
     pub(crate) fn may_go_unchecked(&self) -> bool {
         let origin = self.restart.iter().flat_map(|it| &it.origin().reading);
         let mut readings = origin.map(|(reading, _)| reading).chain(&self.last_reading);
@@ -214,7 +223,8 @@ impl Records {
         (*binaries == [target, writer]).then_some(reading)
     }
 
-    /// Returns what `status` shows about the data, including the options that a refused rollback needs.
+    /// Returns what the `status` command shows about the data. After a refused rollback, that includes
+    /// what the rollback would lose, and the command-line options that would allow it.
     pub fn status(&self) -> DataStatus {
         let mut status = DataStatus {
             restorable: self.restorable.clone(),
@@ -254,15 +264,16 @@ impl Records {
     fn empties_model(&self, loss: &Loss) -> bool {
         match loss.amount {
             Amount::Records { missing, total, .. } => missing > 0 && missing == total,
-            // The process does not respond, so its secrets (the `vault` model) cannot be exported now.
-            // All of them are lost unless an earlier export has some.
+            // `Uncounted` means that the database does not respond, so its secrets (the `vault` model)
+            // cannot be exported now. All of them are lost unless an earlier export has some.
             Amount::Uncounted => loss.model == "vault" && self.carry.export().secrets == 0,
             _ => false,
         }
     }
 
-    /// Returns the carry for direct changes. It has its own transitions, because the export at a
-    /// shutdown updates it in a separate process, without `Records`.
+    /// Returns the carry, the only part of this state that callers change directly. `Carry` has its own
+    /// methods for that, because the export at a shutdown updates it in a separate process, without
+    /// `Records`.
     pub const fn carry_mut(&mut self) -> &mut Carry {
         &mut self.carry
     }
@@ -275,8 +286,9 @@ impl Records {
     /// unverified.
     pub fn record_writer(&mut self, writer: Digest, reading: Option<&Reading>) {
         if !self.has_started() {
-            // The writer may have been installed outside a plan. These two calls keep track of the
-            // files that such a binary cannot read. See `replacement`.
+            // The writer may have been installed outside a plan, and may be unable to read some files.
+            // `keep_reader` remembers the previous binary that could read them. `review_unread` updates
+            // the list of unread files, and reports a loss if one has been overwritten or removed.
             self.keep_reader(writer);
             if let Some(reading) = reading {
                 self.review_unread(writer, reading);
@@ -286,9 +298,9 @@ impl Records {
         }
     }
 
-    /// Records that these models in memory were lost when their process exited. Those whose loss no
-    /// operator has accepted are reported. All of them leave the last reading, so that no later check
-    /// expects them.
+    /// Records that these models in memory were lost when their process exited. The carry reports the
+    /// loss, except for the models whose loss an operator has accepted. All the models are removed from
+    /// `last_reading`, so that no later check expects them.
     pub(crate) fn record_memory_loss(
         &mut self,
         models: BTreeSet<String>,
@@ -309,7 +321,9 @@ impl Records {
         (self.rehearsed, self.readable, self.file_history.cleared) = (None, None, None);
     }
 
-    /// Records what the trials of any decision showed, so that later steps need not repeat them.
+    /// Records two results of the trials behind `start`, the decision to start `target`, so that later
+    /// steps need not repeat those trials: which files of no known model are safe under this change of
+    /// binary, and the target's survivors.
     pub(crate) fn record_trials(&mut self, writer: Digest, target: Digest, start: &Start) {
         let cleared = Some(start.cleared_entries.clone()).filter(|it| !it.is_empty());
         self.file_history.cleared = cleared.map(|it| ([writer, target], it));
@@ -318,8 +332,8 @@ impl Records {
         }
     }
 
-    /// Records the files that a new release wrote before any client reached it. A rollback may discard
-    /// them.
+    /// Records a *baseline*: the files that a new release wrote before any client reached it. They hold
+    /// no client's data, so a rollback may discard them.
     pub(crate) fn record_baseline(&mut self, baseline: Baseline) {
         self.file_history.add_baseline(baseline);
     }
@@ -346,11 +360,14 @@ impl Records {
         self.refused_rollback = task.is_rollback.then(|| objection.clone());
     }
 
-    /// Forgets the refusal of a rollback when a task begins or ends its restart. The exception is the
-    /// *fallback*, in which the host restarts the `current` binary because the rollback was refused.
-    /// `status` must then still show the consent that the rollback needs.
+    /// Forgets the refusal of a rollback when a task begins or ends its restart.
+    ///
+    /// The exception is the *fallback*, in which the host restarts the `current` binary because the
+    /// rollback was refused. The operator still has to decide on that rollback, so `status` must keep
+    /// showing the options that it needs.
     fn clear_refusal(&mut self, task: &DataTask, current: Digest) {
-        // Only a task that the host made without a plan has the default generation.
+        // A plan's tasks have a generation number. The default value marks a task that the host made
+        // itself.
         let is_fallback = task.policy.recovery
             && task.generation == Generation::default()
             && task.target == current;
@@ -359,9 +376,9 @@ impl Records {
         }
     }
 
-    /// Forgets the refusal of a rollback once an operator requests another task. A database that cannot
-    /// be counted needs this, because its tasks begin no checked restart, which would call
-    /// `clear_refusal`.
+    /// Forgets the refusal of a rollback if `task` comes from an operator, and not from the host's own
+    /// recovery. This replaces `clear_refusal` for a database that cannot be counted, whose tasks do not
+    /// reach that call.
     pub(crate) fn supersede_refusal(&mut self, task: &DataTask) {
         self.refused_rollback.take_if(|_| !task.policy.recovery);
     }

@@ -1,9 +1,10 @@
-//! Converts a `Restart`, the record of a database restart in progress, to and from its flat form in
+//! Converts a `Restart`, the state of a database restart in progress, to and from its flat form in
 //! `state.json`.
 //!
-//! In memory, a `Restart` is an enum, so that invalid combinations cannot occur. It is `Planned` until a
-//! binary may start, and `Started` from then until the data is verified. The file keeps the flat fields
-//! that earlier releases wrote, so that an upgraded daemon can resume a restart that its predecessor began.
+//! In memory, a `Restart` is an enum, so that invalid combinations cannot occur. It is `Planned` until
+//! the data checks allow a binary to start, and `Started` from then until the data is verified. The file
+//! keeps the flat fields that earlier releases of aegis-updates wrote, so that an upgraded daemon can
+//! resume a restart that its predecessor began.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::data::{Fence, Loss, Restore};
@@ -16,7 +17,8 @@ use super::restart::{Attempts, LiveFiles, Restart, Started};
 /// `Restart::Planned`.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Stored {
-    /// What both variants hold: the last verified state of the data, and the latest task.
+    /// What both variants hold: the last verified state of the data, and the latest *task* (the update,
+    /// restart or rollback that asks for a start).
     #[serde(flatten)]
     attempts: Attempts,
     /// The binary that was allowed to start, or `None` for `Restart::Planned`.
@@ -30,8 +32,8 @@ pub(super) struct Stored {
     restores: Vec<Restore>,
     /// The restores that have not completed.
     unfinished: Vec<Restore>,
-    /// All files are replaced with the copy that `roll --back-up-data` made (the *backup*). The data is not
-    /// compared afterwards, hence the stored name.
+    /// The restart replaces all files with the copy that `roll --back-up-data` made (the *backup*). The
+    /// data is not checked after such a restore, which is why the stored name is `is_unchecked`.
     #[serde(rename = "is_unchecked")]
     restores_backup: bool,
     /// The records that the data checks found missing after the start.
@@ -51,9 +53,9 @@ impl From<Stored> for Restart {
                 restores: stored.restores,
                 unfinished: stored.unfinished,
             },
-            // The backup's restore is in progress while it is in `unfinished`, and complete once it is only
-            // in `restores`. If it is in neither list, an operator has started the database in the middle
-            // of it.
+            // The remaining arms are for a restart that restores the backup. That restore is in progress
+            // while it is in `unfinished`, and complete once it is only in `restores`. It is in neither
+            // list if it was abandoned, because an operator started the database before it completed.
             (Some(backup), _) => LiveFiles::RestoringBackup(backup.clone()),
             (None, Some(backup)) => LiveFiles::BackupRestored(backup.clone()),
             (None, None) => LiveFiles::BackupAbandoned,
