@@ -1,9 +1,10 @@
 //! Probes the database's process, installed binary and health endpoint, and builds the health sample for
 //! the leader. The host state machine interprets the results.
 //!
-//! An old probe counts as unknown health, so each probe records its timing. It first *inspects* the
-//! process and the binary, which can be slow, and then sends the health request. The probe's *age* counts
-//! from that request if the inspection is still valid afterwards, and otherwise from the probe's start.
+//! A probe first *inspects* the process and the binary, which can be slow, and then sends the health
+//! request. The state machine treats an old probe as unknown health, so a slow inspection must not make a
+//! fresh response look old. The probe's *age* therefore counts from the health request. If the process has
+//! exited or started meanwhile, the inspection is out of date, and the age counts from the probe's start.
 
 use std::sync::atomic::Ordering;
 
@@ -29,8 +30,8 @@ use crate::availability::readiness::{ReadinessSwitch, State};
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
-    /// Runs one health probe. `drained`, which is whether the node is out of rotation, is copied
-    /// into the result.
+    /// Runs one health probe, and passes the digests of the running and the installed binary to the data
+    /// checks. `drained` is whether the node is out of rotation.
     pub(super) async fn probe_database(
         &self,
         drained: bool,
@@ -63,8 +64,8 @@ impl Executor {
         } = self.adapter.probe(&peers, response_timeout).await;
         let is_unknown = unknown_reason.is_some();
         let waited_ms = (since_boot_ms() - asked_ms).min(response_timeout.0);
-        // The inspection is still valid if the same process runs, or if no process was found and nothing
-        // responded. Only then does `inspected_ms` exclude the inspection from the probe's age.
+        // `inspected_ms` is subtracted from the probe's age. It is zero unless the inspection still holds:
+        // the same process runs, or no process was found and nothing responded.
         let is_confirmed = identity.map_or(!has_response, ProcessIdentity::is_running);
         // The daemon abandons a probe whose inspection exceeds `INSPECTION_MAX`. A longer time therefore
         // means that the host was suspended, and the excess must count towards the age.
@@ -73,12 +74,13 @@ impl Executor {
         } else {
             0
         };
-        // Remember the TLS certificates with which this probe succeeded.
+        // The probe succeeded, so store the TLS certificates that it trusted for its connection to Aegis.
         if let Some(aegis) = self.adapter.as_aegis().ok().filter(|_| health.healthy) {
             aegis.store_trust().await;
         }
-        // Set `process_error` if the database's health is unknown: no process explains a healthy
-        // response, the request could not be made, or the process listens on another port.
+        // `process_error` means that the probe cannot judge the database's health. It is set if the
+        // inspection failed, if a healthy response came although no process was found, if the health
+        // request could not be made, or if the process listens on another port than the configured one.
         let (running, installed, process_error) = match inspected {
             Ok((None, installed)) if health.healthy => {
                 (None, installed, Some(self.process_not_found_message()))
@@ -88,8 +90,9 @@ impl Executor {
                 let process_error = match unhealthy_process {
                     Some(_) if is_unknown => unknown_reason,
                     Some(running) => match self.other_port(running.identity.pid).await {
-                        // On a drained node, the cause may be a new release that hangs before it opens
-                        // its client port. Report plain bad health, so that it is rolled back.
+                        // A drained node may be in the middle of an update, and its new release may hang
+                        // before it opens the client port. Report bad health, so that the update is rolled
+                        // back.
                         Some(port) if drained => {
                             health.detail += &format!(
                                 "; it listens on port {port}, but not on port {}",
@@ -160,9 +163,9 @@ impl Executor {
         run_blocking(move || proc::listens_elsewhere(pid, port)).await
     }
 
-    /// Describes a wrong port in the daemon's configuration. That is reported as an error of the probe,
-    /// and not as bad health, because the same mistake on every host would otherwise drain the whole
-    /// cluster.
+    /// Describes a wrong port in the daemon's configuration. The probe reports this as `process_error` and
+    /// not as bad health. An unhealthy node is taken out of rotation, so the same mistake on every host
+    /// would otherwise leave no node serving.
     fn wrong_port_message(&self, actual_port: u16) -> String {
         let port = self.paths.port;
         format!(
@@ -220,26 +223,28 @@ impl Executor {
             healthy,
             drained,
         } = probe.database.clone();
-        // The protector, which runs the data checks, records a data loss first and later moves it to the
-        // ledger. Read both before the first `await`, or a loss that moves meanwhile would be missed.
+        // The protector, which runs the data checks, holds each data loss until the loss is moved to the
+        // ledger. Read the protector before the first `await`. A loss that moved during the wait would be
+        // in neither the protector nor this version of the ledger.
         let data = self.protector.as_ref().map(|it| it.status_with(ledger));
-        // The leader counts the nodes that serve clients. A database that reports healthy counts
-        // even if its process was not found.
+        // If the database responds as healthy but its process was not found, it still serves clients. The
+        // sample then reports it as healthy, with this error as its problem.
         let error_while_healthy = probe
             .process_error
             .clone()
             .filter(|_| probe.reports_healthy);
         let artifacts = self.paths.artifacts.clone();
         let space = run_blocking(move || free_space(&artifacts)).await;
-        // If the database crashed as the leader of its own replication group, the daemon may delay its
-        // start, so that it does not overwrite newer data on its followers. `hold` is the explanation.
+        // Some databases elect a leader among themselves. If this one crashed as that leader, the daemon
+        // may delay its start, so that it does not overwrite newer data on its replicas. `hold` is the
+        // message that explains the delay.
         let hold = match probe.process {
             None => self.crashed_leader_hold().await,
             Some(_) => None,
         };
-        // After a restart, the daemon imports the secrets that Aegis has forgotten. The leader assumes
-        // that a reported problem needs an operator, but a pending import ends automatically. It is
-        // therefore reported only while the node serves clients without their secrets.
+        // Aegis forgets its secrets at a restart, and the daemon then imports them from a file. A pending
+        // import finishes without an operator, so it is normally no problem. It is reported only while the
+        // node is already serving clients, who find their secrets missing.
         let is_serving = healthy && switch.current().state == State::Ready;
         let protector = self.protector.as_ref().filter(|_| is_serving);
         let due_import = protector.and_then(|it| it.secrets.describe_due_import());
@@ -309,9 +314,9 @@ impl Executor {
                             .and_then(|it| it.problem())
                             .map(|it| it.text),
                     );
-                    // Advise the operator to start the database only if nothing delays that start, and
-                    // the daemon will not do it. The daemon does so in an update's step and after a start
-                    // lock.
+                    // Advise the operator to start the database only if the daemon will not start it. The
+                    // daemon starts it after the delay in `hold`, after a start lock, and during an update,
+                    // unless the database was stopped on request.
                     let is_idle = ledger.step().is_none() || ledger.is_stopped_on_request();
                     if hold.is_none() && is_idle && !probe.manager.is_start_locked {
                         parts.extend(self.process.start_advice());

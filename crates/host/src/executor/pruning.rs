@@ -21,23 +21,22 @@ use tokio::time::Instant;
 use super::Executor;
 
 const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
-/// How many downloads to keep besides those that the ledger references. Two cover the binary that a
-/// pending plan has staged, and the archive that it came in.
+/// How many downloads to keep besides those that the ledger references. A pending plan may have staged two
+/// that the ledger does not reference: a binary, and the archive that it came in.
 const STAGED_KEPT: usize = 2;
 /// The default for `origins.releases_kept`: how many previous releases stay available to
 /// `rollback`.
 const BACKUPS_KEPT: usize = 4;
 
 impl Executor {
-    /// Records the binaries that the ledger (the host's record of its progress) references, to
-    /// protect them from pruning.
+    /// Notes which binaries the ledger (the host's stored progress) references, so that `prune` keeps them.
     pub(super) fn record_needed(&self, ledger: &Ledger) {
         *self.needed_binaries.locked() = ledger.needed_binaries();
     }
 
-    /// Returns the digests of the signed releases that the cluster offers for installation, and of their
-    /// archives. Pruning keeps these downloads, because an operator may have uploaded them to a cluster
-    /// that cannot download them again.
+    /// Returns the digests of the signed releases that the cluster lists as available for installation, and
+    /// of their archives. Pruning keeps these downloads, because an operator may have uploaded them
+    /// to a cluster that cannot download them again.
     fn offered_digests(&self) -> impl Iterator<Item = Digest> {
         let (repository, _) = self.link.repository();
         let offers = repository.map(|repository| repository.metadata.offers);

@@ -46,6 +46,8 @@ impl Catalog {
     pub async fn list(&self) -> Result<Vec<CopyInfo>, Error> {
         match self.location(&State::load(&self.helper).await?) {
             Some(location) => {
+                // With `false`, the root helper confirms an empty list, because the daemon's sandbox may
+                // hide the copies.
                 let is_known_empty = false;
                 Ok(self.helper.list_copies(location, is_known_empty).await?)
             }
@@ -54,12 +56,13 @@ impl Catalog {
     }
 
     /// Deletes the copies when the node leaves its cluster. It keeps those that an unfinished restart
-    /// needs, and the *held* ones. A copy is held, and does not expire, if it may contain records that
-    /// the node has lost, or if a rollback may have to restore it.
+    /// needs, and the *held* ones. A copy is held, and does not expire, if it may contain data that the
+    /// node has lost, or if a rollback may have to restore it.
     pub async fn delete_unheld(&self) -> Result<(), Error> {
         let records = State::load(&self.helper).await?.records;
-        // If this installation has made no copy, any copies belong to an earlier installation. Keep them,
-        // because it is unknown whether they were held.
+        // `records` is the stored state of the data checks. If it shows that this installation of
+        // aegis-updates has made no copy, any copies belong to an earlier installation. Keep them, because
+        // it is unknown whether they were held.
         if !records.has_made_copies() {
             return Ok(());
         }

@@ -8,7 +8,8 @@
 //! A count that is too low would be reported as a loss. This module therefore retries while the database
 //! stalls, rejects the count of an unhealthy database, and marks the items that clients are changing.
 //!
-//! A `Session` is one step of the data checks, and holds the lock on their stored state.
+//! A `Session` is one step of the data checks. It holds the lock on their stored state, `self.state`, whose
+//! `records` field describes the restart in progress and the earlier readings.
 
 mod graph_cache;
 mod unprotected;
@@ -39,11 +40,12 @@ const ERROR_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 impl Session<'_> {
-    /// Counts the live database.
+    /// Counts the live database, and also probes its health if `count_not_before` is set.
     ///
-    /// After a restart, the count may begin before the next health probe is due, so that the slow survey
-    /// overlaps that wait. `count_not_before` is then the time of the probe. Such an early count is valid
-    /// only if the database is healthy at that time, and the same process still runs afterwards.
+    /// A restarted database must pass several health probes before its data is verified. To save time, the
+    /// slow survey may begin before the last of those probes, which is due at `count_not_before`. This
+    /// function then probes at that time. It fails if the database is unhealthy then, or if its process has
+    /// exited by the end of the count.
     pub(super) async fn count_and_probe(&self, sampling: Sampling) -> Result<Reading, DataError> {
         let Some(probe_time) = self.count_not_before else {
             return self.count_live(sampling).await;
@@ -65,8 +67,8 @@ impl Session<'_> {
     /// Counts as often as `sampling` asks for. Fails unless the database is healthy afterwards.
     async fn count_live(&self, sampling: Sampling) -> Result<Reading, DataError> {
         let mut reading = match sampling {
-            // An impatient session does not retry. It would otherwise hold the lock that the rollback of
-            // a hung database needs.
+            // A background check sets `is_impatient`, and gets only one attempt. If the database hangs,
+            // retries would keep the lock on the stored state, and so delay the database's rollback.
             Sampling::Once if self.is_impatient => {
                 self.require_health().await?;
                 let (reading, _) = self.count_once().await?;
@@ -82,12 +84,13 @@ impl Session<'_> {
         Ok(reading)
     }
 
-    /// Counts once if clients are shut out by the firewall rules (the fence). Otherwise counts twice, to
-    /// see which items they are changing.
+    /// Counts once if firewall rules (the fence) shut all clients out. Otherwise counts twice, to see which
+    /// items the clients are changing.
     async fn count_settled(&self) -> Result<Reading, DataError> {
         let control = self.site.control();
-        // A request can still be running after its connection was reset. Check for one before counting,
-        // because the count may miss the effect of a request that ends in the meantime.
+        // The fence resets the clients' connections, but the database may still be executing one of their
+        // requests. Check for such a request first. If it ends during the count, the count may miss its
+        // write, and a later check would not notice the request.
         let has_running_request = control.has_running_request();
         let mut reading = match control.fence() {
             Some(_) => self.count_with_retries().await?.0,
@@ -140,7 +143,8 @@ impl Session<'_> {
                 counted = self.count_once() => counted,
             };
             let retry_for = match &counted {
-                // The database has refused the count of no model, so the reading is complete.
+                // `refused` lists the models that the database declined to count. It is empty, so the
+                // reading is complete.
                 Ok((reading, _)) if reading.refused().next().is_none() => return counted,
                 Err(DataError::NoResponse { .. }) if self.running_process().is_some() => {
                     STALL_TIMEOUT
@@ -199,9 +203,9 @@ impl Session<'_> {
         }
     }
 
-    /// Subtracts the administrator from the user count of a database without a data directory, if Aegis
-    /// creates that account from its environment at each start. A restart loses all other users, but this
-    /// account must not count among the records at risk.
+    /// Subtracts the administrator from the user count of a database without a data directory. A restart of
+    /// such a database loses its users. If `AEGIS_ADMIN_USERNAME` is set, however, Aegis creates that
+    /// account again at each start, so it must not be reported as a loss.
     fn omit_recreated_administrator(&self, reading: &mut Reading) {
         let launch = self.state.last_launch();
         if self.state.location().is_none()
@@ -212,9 +216,9 @@ impl Session<'_> {
         }
     }
 
-    /// Stores the login of the first administrator, if this restart has added one to a database that had
-    /// no users. The database now requires a login, so the daemon could not count it otherwise. The login
-    /// comes from the environment of the database's process.
+    /// Stores the administrator's login, if the database had no users before this restart and now starts
+    /// with an administrator in its environment. Aegis requires a login once it has a user, so the daemon
+    /// could not count the records otherwise.
     pub(super) async fn adopt_first_administrator(&self) {
         let records = &self.state.records;
         let needed_no_login = records
@@ -248,7 +252,8 @@ impl Session<'_> {
     pub(super) fn known_items(&self) -> KnownItems {
         let mut known = KnownItems::default();
         if let Some(restart) = self.state.records.restart() {
-            // Add the items in the copies that this restart has restored, then those counted before it.
+            // A rollback may have restored files from copies of the data directory. Add the items that
+            // those copies should contain, and then the items that were counted before the restart.
             for restored in restart.restores().iter().flat_map(|it| &it.expected) {
                 known.add(restored);
             }

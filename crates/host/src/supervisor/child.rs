@@ -1,5 +1,6 @@
-//! The supervisor's handle on the database process. The supervisor either *spawned* that process, or
-//! found it running and *adopted* it.
+//! The supervisor's handle on the database process. The *supervisor* starts the database and restarts it
+//! after a crash, if neither systemd nor PM2 does. It has either *spawned* the database process, or found
+//! it running and *adopted* it.
 //!
 //! After an upgrade of aegis-updates, the supervisor *re-executes* itself: it replaces its program with
 //! `exec`, keeps its PID, and then adopts the database that it had spawned.
@@ -31,8 +32,8 @@ use super::protocol::ProcessExit;
 const ADOPTED_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Opens a binary in the daemon's private directory, and makes it executable for every user, so that
-/// the database's user can run it. Blocking.
+/// Opens a binary that is saved in the daemon's own directory, and makes the file executable for every
+/// user, so that the database's user can run it. Blocking.
 fn open_for_all(path: &Path) -> io::Result<File> {
     let file = guarded::open_to_modify(path, OFlags::RDONLY)?;
     file.set_permissions(Permissions::from_mode(0o755))?;
@@ -54,8 +55,8 @@ pub(crate) struct DatabaseProcess {
 
 impl DatabaseProcess {
     /// Spawns the database in its own session, with its output appended to `log`. `launch` holds the
-    /// arguments, environment, user and limits. `is_private` is set if `program` is a saved binary in
-    /// the daemon's private directory.
+    /// arguments, environment, user and limits. `is_private` is set if `program` is not the installed
+    /// binary, but a saved one in the daemon's own directory, which other users cannot enter.
     pub(crate) async fn start(
         program: &Path,
         is_private: bool,
@@ -65,17 +66,17 @@ impl DatabaseProcess {
         let error_context = |operation| io_context(operation, program);
         let path = log.to_owned();
         let log = run_blocking(move || log::open(&path)).await?;
-        // Open the working directory first, because `spawn` returns the same error for a missing binary
-        // and a missing directory. `pin` holds the directory open, so that its path cannot be
-        // redirected before the spawn.
+        // Check the working directory separately, because `spawn` would return the same error for a missing
+        // directory as for a missing binary. `pin` also holds the directory open, so that its path cannot
+        // be redirected before the spawn.
         let path = launch.working_dir.clone();
         let pin = move || path.metadata().and(guarded::pin(&path, Access::EXEC_OK));
         let working_dir = run_blocking(pin).await.map_err(io_context(
             "enter the working directory",
             &launch.working_dir,
         ))?;
-        // The database's user cannot enter the daemon's private directory. The supervisor therefore
-        // opens a binary there itself, and runs it through the file descriptor.
+        // The database's user cannot reach a private binary by its path. The supervisor therefore opens the
+        // file itself, and runs it through the file descriptor.
         let is_other_user = launch.owner.as_ref().is_some_and(|it| it.user != 0);
         let path = (is_private && is_other_user).then(|| program.to_owned());
         let opened = run_blocking(move || path.map(|it| open_for_all(&it)).transpose());

@@ -32,11 +32,13 @@ const LAUNCHES_MAX: usize = 4;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SupervisorState {
     pub database: Option<ProcessIdentity>,
-    /// The last process that a supervisor started. If `database` differs, it was adopted.
+    /// The last database process that a supervisor started. If `database` names another process, that one
+    /// was adopted.
     pub started: Option<ProcessIdentity>,
     pub desired: DesiredState,
-    /// The Unix session IDs of the last few database processes. A child that one of them has left running
-    /// is in such a session, and so is not mistaken for an unrelated database.
+    /// The Unix session IDs of the last few database processes. A child of an exited database may still
+    /// hold the database's port. Its session shows that it belongs to this database, and not to an
+    /// unrelated program.
     pub sessions: Vec<u32>,
     /// How recent binaries were started, oldest first.
     launches: Vec<LaunchRecord>,
@@ -44,7 +46,8 @@ pub(crate) struct SupervisorState {
     /// file again while the database is down.
     #[serde(default)]
     pub installed: Option<KnownDigest>,
-    /// The binary that last opened the data, recorded before its start. `None` after an adoption.
+    /// The binary that last opened the data, recorded before its start. It keeps the supervisor from
+    /// falling back to an older binary that cannot read that data. `None` after an adoption.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_binary: Option<Digest>,
     /// The kernel's boot ID when this state was written.
@@ -114,8 +117,8 @@ impl SupervisorState {
         self.database = identity;
     }
 
-    /// Returns the settings that this binary last ran with, or else those of the adopted database.
-    /// If `plan` restarted the binary, returns the settings from before that plan.
+    /// Returns the settings that the binary `digest` last ran with. For the rollback of `plan`, returns the
+    /// settings from before that plan, if the plan has restarted this binary.
     pub(crate) fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
         let record = self.find_record(digest)?;
         let replaced = record.replaced.as_ref();
@@ -123,7 +126,8 @@ impl SupervisorState {
         Some(replaced.map_or(&record.launch, |(_, launch)| launch))
     }
 
-    /// Returns this binary's record, or else that of the adopted database.
+    /// Returns this binary's record, or else that of the adopted database. An adopted database is recorded
+    /// without a digest, so it may have run this binary.
     fn find_record(&self, digest: &Digest) -> Option<&LaunchRecord> {
         let newest_for = |wanted: Option<&Digest>| {
             let mut newest_first = self.launches.iter().rev();
@@ -136,9 +140,11 @@ impl SupervisorState {
         self.launches.last().map(|record| &record.launch)
     }
 
-    /// Records that the binary `digest` was started with `launch`. `plan` is set if a plan started it
-    /// with the current configuration, and the binary's earlier settings are then kept for that plan's
-    /// rollback. `plan` is `None` for a start after a crash, and for a rollback.
+    /// Records that the binary `digest` was started with `launch`, and sets `last_binary`.
+    ///
+    /// If a plan started the binary, its settings may have changed. `plan` is then set, and the binary's
+    /// earlier settings are kept for that plan's rollback. `plan` is `None` for a start after a crash and
+    /// for a rollback, and `digest` is `None` for an adopted database.
     pub(crate) fn record_launch(
         &mut self,
         digest: Option<Digest>,
@@ -198,9 +204,10 @@ pub(crate) fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
 
 /// Finds a running database that the state file does not list.
 ///
-/// The process must run the installed binary, a backup or a download. It must also have the configured
-/// arguments or listen on the configured port. One of those two is enough, because the configuration may
-/// have changed since the process started.
+/// The process must run the installed binary, a previous binary that is kept for a rollback (in `backups`),
+/// or a downloaded one (in `artifacts`). It must also have the configured arguments or listen on the
+/// configured port. One of those two is enough, because the configuration may have changed since the
+/// process started.
 fn find_unrecorded_database(settings: &SupervisorSettings) -> io::Result<Option<ProcessIdentity>> {
     let installed = settings.install().executable_paths();
     let stores = [&settings.backups, &settings.artifacts];

@@ -1,4 +1,4 @@
-//! Defines the request with which a host has the data checks examine one restart.
+//! Defines `DataTask`, which describes one restart of the database to the host's data checks.
 //!
 //! The *data checks* either allow a restart of the database, or refuse it because it would lose data.
 //! They run twice: as a *rehearsal* on a copy of the data while the node still serves, and again just
@@ -15,20 +15,19 @@ use crate::plans::deadlines::Deadlines;
 /// The restart to check, and the plan's options for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataTask {
-    /// The generation of the intent that this restart serves. It increases with each new intent for the
-    /// node.
+    /// Identifies the intent (the leader's instruction to the node) that asks for this restart. The
+    /// generation increases with each new intent.
     pub generation: Generation,
     /// The binary to start.
     pub target: Digest,
-    /// The version that the target must report. Set only for the rehearsal of an update.
+    /// The version that the `target` binary must report. Set only for the rehearsal of an update.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub version: Option<String>,
     pub is_rollback: bool,
-    /// This is an update to an older version. As in a rollback, the data may need a conversion
-    /// (`may_convert`).
+    /// The plan installs an older version, but is not the rollback of an earlier plan.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_downgrade: bool,
-    /// The plan cannot be rolled back, so it makes no copy of the data.
+    /// The plan cannot be rolled back, so it saves no copy of the data for a rollback.
     #[serde(rename = "needs_no_copy")]
     pub is_irreversible: bool,
     /// The binary to which a rollback of this update returns.
@@ -43,8 +42,8 @@ pub struct DataTask {
 }
 
 impl DataTask {
-    /// Whether the host may *convert* data that the target cannot read, by exporting it in an older
-    /// format. Only a move to an older binary needs that.
+    /// Whether the host may *convert* data that the `target` binary cannot read, by exporting that data
+    /// from the newer binary in an older format. Only a move to an older binary needs that.
     pub const fn may_convert(&self) -> bool {
         self.is_rollback || self.is_downgrade
     }

@@ -4,8 +4,8 @@
 //! `Memory` holds the latest health probe, counters and retry times. It is lost when the daemon exits,
 //! and rebuilt from new inputs. This file also computes when the daemon must next probe or wake up.
 //!
-//! The *work* in the ledger is the host's progress on its current intent, such as an update. An
-//! *effect* is one operation of that work, such as a stop.
+//! The *ledger* is the durable part. Its *work* is the host's progress on its current intent, such as an
+//! update. An *effect* is one operation of that work, such as a stop.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -26,8 +26,8 @@ use super::revert::Cleanup;
 use super::rotation::Balancers;
 use super::statements::Tracker;
 
-/// The default probe interval. A disruptive step needs a probe that is at most `PROBE_AGE_MAX` old.
-/// Four probes fit into that time, so the step rarely waits for one.
+/// The default probe interval. The host drains or stops the database only if its latest probe is at most
+/// `PROBE_AGE_MAX` old. Four probes fit into that time, so the host rarely waits for one.
 const PROBE_INTERVAL: Millis = Millis(250);
 /// The shortest interval between probes of a database that is starting.
 const STARTUP_PROBE_INTERVAL: Millis = Millis(20);
@@ -43,14 +43,14 @@ pub struct Host {
 /// State that is not persisted. Times are in boot-time milliseconds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Memory {
-    /// When `Input::Restarted` arrived. Nothing runs before that.
+    /// When `Input::Restarted`, the first input after the daemon's start, arrived. The state machine does
+    /// nothing before that.
     pub started_ms: Option<u64>,
     /// The node's replicated state, as last received.
     pub applied: Option<AppliedState>,
     /// The latest health probe.
     pub probe: Option<HealthProbe>,
-    /// When the daemon started or the last effect ended. An earlier probe may not reflect that
-    /// change.
+    /// When the daemon started or the last effect ended. A probe from before this time may be out of date.
     pub changed_ms: u64,
     /// A probe was requested and has not arrived yet.
     pub probe_requested: bool,
@@ -72,7 +72,8 @@ pub struct Memory {
     pub cancelled: Option<u64>,
     /// The work does not continue before this time.
     pub retry_at_ms: u64,
-    /// The plan whose release has failed to start on this host.
+    /// The plan whose new release has failed to start on this host. If the previous binary then fails to
+    /// start in the rollback too, the host is at fault, and not the release.
     pub failed_start_in: Option<PlanId>,
     /// Whether this host is in contact with a quorum.
     pub(super) contact: Contact,
@@ -80,7 +81,8 @@ pub struct Memory {
     pub(super) balancers: Balancers,
     /// The timers that delay the reports to the leader.
     pub(super) reports: ReportTimers,
-    /// Limits how often a cleanup outside any work, such as an undrain, is repeated.
+    /// Limits how often the host repeats a cleanup while it has no work, such as the undrain of a node that
+    /// was left drained.
     pub(super) cleanup: Cleanup,
     /// The state of a recovery of the database outside a plan.
     pub(super) recovery: RecoveryAttempt,
@@ -106,8 +108,9 @@ impl Host {
         }
     }
 
-    /// Returns the probe interval and the probe timeout. The plan's interval applies from
-    /// `Verifying` on.
+    /// Returns the probe interval and the probe timeout. The interval is `PROBE_INTERVAL` until the work
+    /// reaches `Verifying`, the step that checks the restarted database. From then on it is the plan's
+    /// interval, unless one of the next two functions returns a shorter one.
     pub fn probe_timing(&self) -> (Millis, Millis) {
         let Some(work) = &self.ledger.work else {
             return (PROBE_INTERVAL, PROBE_TIMEOUT);
@@ -136,10 +139,12 @@ impl Host {
             .then(|| interval.max(STARTUP_PROBE_INTERVAL))
     }
 
-    /// Returns a short probe interval for a rollback that keeps clients waiting, while the database is
-    /// healthy but needs more good probes to pass. The normal interval gives a new release time to
-    /// crash before clients reach it, which the previous binary does not need. An interval that the
-    /// operator has set is kept.
+    /// Returns a short probe interval while a rollback keeps clients waiting, and the database is healthy
+    /// but needs more good probes in a row to pass its verification.
+    ///
+    /// In an update, those probes are spaced out, so that a bad release crashes before clients reach it. A
+    /// rollback starts a binary that has already served, so the spacing would only delay the clients.
+    /// Returns `None` if the operator has changed the plan's interval.
     fn rollback_probe_interval(&self) -> Option<Millis> {
         let (work, probe) = (self.ledger.work.as_ref()?, self.memory.probe.as_ref()?);
         let deadlines = &work.intent.deadlines;

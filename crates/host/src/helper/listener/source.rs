@@ -43,8 +43,9 @@ fn describe_connections(database: &SocketAddr) -> String {
     format!("connections from {source} to {database}, which aegis-updates needs during a restart")
 }
 
-/// Returns the addresses that the operator must allow. For IPv4 this is the whole /24: if the database
-/// rate-limits the replay of the writes that it missed, the replay also uses neighboring addresses.
+/// Returns the addresses that the operator must allow. For IPv4 this is the fence source's whole /24. After
+/// a restart, the listener sends the database the replicated writes that it missed. If the database
+/// rate-limits those requests, the listener also sends from the neighboring addresses.
 fn range_to_allow(database: &SocketAddr) -> String {
     let [a, b, c, _] = FENCE_SOURCE.octets();
     match fence_source(database.ip()) {
@@ -86,7 +87,8 @@ async fn attempt(database: SocketAddr) -> Option<Result<(), Obstacle>> {
         SocketAddr::V4(_) => TcpSocket::new_v4().ok()?,
         SocketAddr::V6(_) => TcpSocket::new_v6().ok()?,
     };
-    // The bind can fail for IPv6, whose fence source exists on this host only once a listener has run.
+    // The bind can fail for IPv6, because that fence source becomes a local address only once the listener
+    // process has run on this host.
     socket.bind((fence_source(database.ip()), 0).into()).ok()?;
     let source = socket.local_addr().ok()?;
     let Ok(Ok(_open)) = timeout(CONNECT_TIMEOUT, socket.connect(database)).await else {

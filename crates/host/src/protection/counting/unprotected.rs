@@ -1,5 +1,6 @@
-//! Finds the data of an Aegis node that the record counts do not protect, so that a plan can tell the
-//! operator about it in a `Finding`.
+//! Finds the data of an Aegis node that the data checks do not protect. Those checks count the records
+//! before and after a restart, so they miss whatever cannot be counted. A plan tells the operator about
+//! such data in a `Finding`.
 //!
 //! A *model* is a kind of data that the host can count, such as `sql` or `documents`. A *survey* is the
 //! root helper's examination of the data directory. A file is *unclaimed* if it belongs to no known
@@ -12,7 +13,7 @@ use aegis_updates_model::data::reasons::Finding;
 use crate::protection::session::Session;
 
 impl Session<'_> {
-    /// Returns up to two findings: the kinds of data that every restart forgets, and the files whose
+    /// Returns up to two findings: the kinds of data that Aegis loses at every restart, and the files whose
     /// records cannot be counted. Returns none for a database other than Aegis.
     pub(in crate::protection) async fn find_unprotected(&self) -> Vec<Finding> {
         let Ok(aegis) = self.site.adapter.as_aegis() else {
@@ -20,8 +21,9 @@ impl Session<'_> {
         };
         let (mut forgotten_kinds, survey) =
             tokio::join!(aegis.forgotten(self.site.carries_secrets), self.survey());
-        // An export of the secrets omits their old versions (`OLD_SECRETS`). But if the key of the vault,
-        // Aegis's secret store, is on disk, Aegis itself keeps the secrets and their old versions.
+        // The daemon keeps Aegis's secrets across a restart by exporting them, but without their old
+        // versions, so `forgotten_kinds` may list `OLD_SECRETS`. If the key of the vault (the secret store)
+        // is on disk, Aegis itself keeps the secrets, and their old versions are not lost.
         if matches!(&survey, Ok(Some(it)) if it.has_vault_key) {
             forgotten_kinds.retain(|kind| kind != OLD_SECRETS);
         }

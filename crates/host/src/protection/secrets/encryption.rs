@@ -1,6 +1,6 @@
-//! Encrypts the *exports*, the files that keep the database's secrets across a restart, with
-//! AES-256-GCM. The exports are stored in `node.data_dir`, the daemon's own directory. The key is
-//! stored outside it, so that a backup of that directory reveals no secret.
+//! Encrypts the *exports*, the files that keep the database's secrets across a restart, with AES-256-GCM.
+//! The exports are stored in the daemon's own directory, which the setting `node.data_dir` names. The key
+//! is stored outside that directory, so that a backup of the directory reveals no secret.
 //!
 //! The key is a file on the same host, so this does not protect a stolen disk. No code replaces or
 //! deletes a key, because an export may still need it. `docs/runbooks/read_export.py` reads the
@@ -30,8 +30,8 @@ pub(crate) struct ExportKey {
     /// The key file in `KEY_DIRECTORY`. It is used if that directory exists and the key can be read or
     /// created.
     preferred: PathBuf,
-    /// The key file beside the database's binary. Every daemon that can install a release can write
-    /// there.
+    /// The key file beside the database's binary, used if `preferred` is not. The daemon can write to that
+    /// directory, because it installs releases there.
     fallback: PathBuf,
 }
 
@@ -80,8 +80,8 @@ impl ExportKey {
         }
         match load_or_create(&self.fallback) {
             Ok(key) => Ok((self.fallback.as_path(), key)),
-            // `unavailable` tells the caller not to retry. A retry cannot fix an unwritable directory
-            // or a damaged key, which is the only failure without an OS error code.
+            // An unwritable directory or a damaged key is permanent, and `unavailable` tells the caller not
+            // to retry. An error without an OS error code means that the key is damaged.
             Err(error) if error.is_not_writable() || error.source.raw_os_error().is_none() => {
                 Err(DataError::unavailable(files::describe(error)))
             }

@@ -1,9 +1,13 @@
 //! Decides whether a plan may start the database with its next settings, and records them.
 //!
 //! The settings are the database's arguments and environment variables. An *edit* is a change that an
-//! operator has made to them, and that the running process does not have yet. It is made in a systemd
-//! unit, in the daemon's configuration, or in PM2's configuration (the *ecosystem file*). *Drift* is an
-//! edit that needs `--allow-drift`, because it was made outside aegis-updates.
+//! operator has made to them, and that the running process does not have yet. An edit in the daemon's own
+//! configuration needs no consent. An edit in a systemd unit or in PM2's configuration (the *ecosystem
+//! file*) is *drift*, which a plan applies only with `--allow-drift`.
+//!
+//! PM2 restarts a process with settings that it has stored, and does not read the ecosystem file again. The
+//! daemon therefore finds an edit by comparing that file with an earlier version (the *baseline*), and
+//! passes the edit to PM2 itself.
 //!
 //! To *stage* the settings is to check them and store them as `Staged`. The *rehearsal* then tries them
 //! on a copy of the data, and the restart applies them. Reading the settings can yield a `Note`, which
@@ -34,11 +38,13 @@ struct Conditions {
 }
 
 impl StartSettings {
-    /// Checks and records the settings with which `task` will start the database, and returns the
-    /// findings. Refuses drift unless the plan has `--allow-drift`.
+    /// Checks and stores the settings with which `task` will start the database, and returns the findings.
+    /// If the plan lacks `--allow-drift`, this refuses the drift that the daemon's periodic probe cannot
+    /// see, such as an edit of the ecosystem file.
     ///
-    /// The host calls this before the rehearsal, and again before the stop, because the operator can make
-    /// an edit in between. The second call changes nothing if the rehearsed settings still apply.
+    /// The host calls this before the rehearsal (`is_rehearsal`). It calls it again before it stops the
+    /// database, because the operator can make an edit in between. The second call changes nothing if the
+    /// rehearsed settings still apply.
     pub(in crate::protection) async fn stage(
         &self,
         state: &mut StateGuard<'_>,
@@ -53,7 +59,8 @@ impl StartSettings {
         let rehearsed = of_this_plan.filter(|_| !is_rehearsal);
         let conditions = Conditions {
             allows_drift: match &intent.goal {
-                // Only the intent to stage includes this option, so later calls use the stored value.
+                // The plan's first intent, `Goal::Stage`, is the only one that carries this option. For
+                // later intents, use the value that was stored then.
                 Goal::Stage { allow_drift, .. } => *allow_drift,
                 _ => of_this_plan.is_some_and(|it| it.allows_drift),
             },
@@ -128,12 +135,12 @@ impl StartSettings {
         Ok(findings)
     }
 
-    /// Whether the rehearsed edit came from the ecosystem file, and can still be applied to PM2
-    /// unchanged. The plan then ignores any later change to that file, because PM2 gets the edit from the
-    /// daemon and does not read the file.
+    /// Whether the rehearsed edit came from the ecosystem file, and PM2 still has the settings from before
+    /// that edit. If so, the plan applies the edit as it was rehearsed, and ignores later changes to the
+    /// file.
     ///
-    /// Returns `false` if the plan has already restarted the database. Such a retry must read the file
-    /// again, because the operator may have corrected it.
+    /// Returns `false` if the plan has already restarted the database with the edit (`was_tried`). The plan
+    /// is then retrying, and must read the file again, because the operator may have corrected it.
     async fn pm2_can_apply(&self, rehearsed: &Staged, running: &Launch) -> Result<bool, Refusal> {
         if rehearsed.was_tried || !rehearsed.is_ecosystem() {
             return Ok(false);
@@ -141,8 +148,8 @@ impl StartSettings {
         let Declared::Pm2(stored) = self.site.process.declared(running).await? else {
             return Ok(false);
         };
-        // `undo` is the reverse of the edit. If applying it to PM2's stored settings changes nothing, PM2
-        // still has the values from before the edit.
+        // `undo` holds the values from before the edit. If applying them to PM2's stored settings changes
+        // nothing, PM2 still has those values.
         Ok(stored.settings.with(&rehearsed.undo) == stored.settings)
     }
 
@@ -191,33 +198,35 @@ impl Conditions {
         match note {
             // A file that the systemd unit requires is missing, so systemd would refuse the start.
             Note::Hidden(why @ Hidden::MissingFile(_)) => Err(Refusal::CannotStart(why)),
-            // The ecosystem file, or the stored earlier version with which it is compared (the baseline),
-            // cannot be read. A plan with `--allow-drift` asks for that file's edits, so it is refused.
-            // Any other plan continues with the settings that PM2 has stored.
+            // The ecosystem file or its baseline cannot be read, so its edits are unknown. A plan with
+            // `--allow-drift` asks for those edits, so it is refused. Any other plan continues with the
+            // settings that PM2 has stored.
             Note::NotEvaluated { .. } | Note::UnreadableBaseline(_) if self.allows_drift => {
                 Err(Refusal::NotEvaluated(note))
             }
-            // `Hidden` means that the next settings cannot be determined. That matters only to a
-            // rehearsal of Aegis, which would have used them.
+            // `Hidden` means that the next settings cannot be determined, so the rehearsal cannot use them.
+            // That is worth reporting only if Aegis is rehearsed.
             Note::Hidden(_) if !self.is_aegis || self.skips_rehearsal => Ok(None),
-            // Such a note describes no pending edit, so it matters only to an operator who restarts the
-            // database in order to apply one.
+            // Some notes explain why no edit was found, for example because there is no ecosystem file.
+            // They matter only in a restart plan, whose operator expects an edit to be applied.
             _ if note.concerns_only_restarts() && !self.is_restart_plan => Ok(None),
             _ => Ok(Some(note.for_finding())),
         }
     }
 
-    /// Whether an edit of the port or the data directory is refused.
+    /// Whether to refuse an edit of the port or the data directory, which would separate the database from
+    /// its clients or its data.
     ///
-    /// If the daemon itself supervises the database (`Source::Configuration`), only a plan can
-    /// apply new settings. `--skip-rehearsal` then waives the check, because such a node could
+    /// There is one exception. If the daemon itself supervises the database (`Source::Configuration`), only
+    /// a plan can apply new settings. `--skip-rehearsal` then waives the check, because such a node could
     /// otherwise never change its port or its directory.
     fn must_keep_port_and_data_dir(self, next: &NextStart) -> bool {
         next.source != Source::Configuration || !self.skips_rehearsal
     }
 
-    /// Whether the rehearsal may use the next settings. Another database's flags could name a
-    /// directory outside the sandbox, so they are trusted only in the daemon's own configuration.
+    /// Whether the rehearsal may use the next settings. The host does not understand the flags of a
+    /// database other than Aegis, and they could name a directory outside the rehearsal's sandbox. Such
+    /// flags are therefore used only if they come from the daemon's own configuration.
     fn can_rehearse(self, next: &NextStart) -> bool {
         self.is_aegis || next.source == Source::Configuration
     }

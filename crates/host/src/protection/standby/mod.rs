@@ -7,14 +7,16 @@
 //!
 //! | Term | Meaning |
 //! |---|---|
-//! | Watch | The period in which the daemon looks for outages, with or without a listener. `Record` stores it |
+//! | Watch | The period in which the daemon looks for outages, with or without a listener |
+//! | Record | The file that stores the watch and its losses. `RecordGuard` holds its lock |
+//! | State | The stored state of the data checks (`State`), which has a separate lock |
 //! | Sample | One check of whether the database or the listener receives the peers' writes |
-//! | Outage | A time in which neither did. It is a possible loss of writes |
-//! | Review | A comparison with the peers, which can show that an outage lost nothing |
-//! | Coverage | The listener's settings, and how the node's row counts differed from the peers' at first |
-//! | Planned restart | From `FenceControl::hold` to the end of the replay (`State::restart_coverage`) |
+//! | Outage | A time in which neither received them. It is a possible loss of writes |
+//! | Review | A check of the peers' data after an outage, which can show that no write was missed |
+//! | Coverage | The listener's settings, and the row counts that differed from the peers' before the watch |
+//! | Planned restart | A restart by a plan, until its replay ends. `State::restart_coverage` is set meanwhile |
 //! | Hold | The part of a planned restart in which the listener may not replay. `Control::release` ends it |
-//! | Report | The listener's account of its replay |
+//! | Report | A file in which the listener tells the daemon the result of its replay |
 //!
 //! About once a second, `maintain` tells the listener whether the plan wants it, and then takes the first
 //! row that applies (`next_action`). The listener is *idle* if it has no hold and no write to replay.
@@ -31,8 +33,8 @@
 //! listener replays and exits, even during a hold.
 //!
 //! This module never kills a listener or deletes a stored write. It only tells the listener that it may
-//! exit after its replay. `losses` records the writes that may have been missed, `review` carries out the
-//! reviews, and `record` keeps the losses after the watch has ended.
+//! exit after its replay. The submodule `losses` notes the writes that may have been missed, and `review`
+//! carries out the reviews. The record keeps the losses after the watch has ended.
 
 mod drain;
 mod losses;
@@ -80,14 +82,15 @@ pub struct Standby {
     record: tokio::sync::Mutex<Cache>,
     /// The record's unreported losses, readable without its lock.
     pending_losses: Mutex<Vec<LostData>>,
-    /// The tables behind the latest loss, if they are known.
+    /// The tables that lack rows after the latest loss, if they are known.
     pub(super) table_gaps: Mutex<TableGaps>,
-    /// How long the latest health probe waited, if it got no response.
+    /// How long the latest health probe of the database waited, if it got no response.
     unanswered_ms: Mutex<Option<u64>>,
     sources: Mutex<Sources>,
 }
 
-/// How often to measure the source addresses from which peers connect. See `sources`.
+/// How often to find out which source addresses the peers connect from. The listener recognizes a peer by
+/// that address, which can differ from the one that the peer listens on.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Measurement {
     OncePerPlan,
@@ -213,8 +216,8 @@ impl Standby {
         Ok((settings.refuses_clients || has_peers).then_some(settings))
     }
 
-    /// Watches the node until the plan ends, if peers replicate to it. Returns the listener's settings
-    /// in that case.
+    /// If peers replicate to the node, returns the listener's settings, and begins a watch. It begins none
+    /// without an active plan, or during a planned restart. It starts no listener.
     pub(super) async fn watch_for_outages(
         &self,
         state: &mut StateGuard<'_>,
@@ -231,15 +234,16 @@ impl Standby {
         Ok(Some(settings))
     }
 
-    /// Begins the watch, and waits until a listener runs without a hold. Returns the recorded coverage,
-    /// which may keep earlier settings: see `begin_watch`. Changes nothing during a planned restart.
+    /// Begins the watch, ends any hold, and starts a listener if none runs. Returns the watch's coverage,
+    /// which has an earlier listener's settings if `begin_watch` kept that listener. During a planned
+    /// restart, it only returns that restart's coverage.
     pub(super) async fn start(
         &self,
         state: &StateGuard<'_>,
         settings: &ListenerSettings,
     ) -> Result<Coverage, DataError> {
-        // `control.release()` would end the hold of a planned restart. No restart can begin after this
-        // check, because the caller has locked `state`.
+        // Return early during a planned restart, because `control.release()` below would end its hold. No
+        // restart can begin after this check, because the caller has locked `state`.
         if let Some(coverage) = &state.restart_coverage {
             return Ok(coverage.clone());
         }
@@ -256,8 +260,8 @@ impl Standby {
         Ok(coverage)
     }
 
-    /// Takes a sample, advances the review and runs `maintain`, after beginning a watch if a plan needs
-    /// one. Returns the losses to report now. Called at least once a second.
+    /// Begins a watch if the active plan needs one. Then takes a sample, advances any review, and runs
+    /// `maintain`. Returns the losses to report to the cluster now. Called at least once a second.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn watch_replication(&self) -> Result<Vec<LostData>, DataError> {
         let plan = self.site.link.active_plan();
@@ -267,15 +271,17 @@ impl Standby {
             tracing::warn!(%why, "cannot start the write listener");
         }
         let mut record = self.lock_record().await?;
-        // Read the plan again, because it may have changed while this waited for the lock. If the
-        // cluster's state is unavailable, the plan is unknown:
-        // - Samples continue while the watch lasts, because the plan may still be active.
-        // - `maintain` assumes no plan, so that a removed node does not keep its listener.
-        // - Losses are not reported yet. A loss pauses the plan, and a paused plan rolls no failed node
-        //   back, so a plan may ask for that delay (`defers_reports`).
+        // Read the plan again, because it may have changed during the wait for the lock. If the cluster's
+        // state is unavailable (`is_known` is false), a plan may or may not be active:
+        // - Samples continue as if a plan were active.
+        // - `maintain` assumes no plan, so that a node that has left the cluster does not keep its
+        //   listener.
+        // - Losses are not reported yet, because the plan may have `defers_reports` set. A plan sets it
+        //   because a reported loss pauses the plan, and a paused plan does not roll a failed node back.
         let plan = self.site.link.active_plan();
         let is_known = self.site.link.applied().is_some();
         record.observe_until_over(is_known && plan.is_none()).await;
+        // An outage lost nothing if every peer was down too, as when the nodes share a host that rebooted.
         Box::pin(record.review_shared_reboot()).await;
         let reviewed = Box::pin(record.advance_review()).await;
         let is_under_review = record.is_review_open() || record.awaits_shared_reboot();
@@ -299,7 +305,7 @@ impl Standby {
         }
     }
 
-    /// Runs before the daemon exits, and records that it has stopped in order.
+    /// Runs before the daemon exits, and stores that this exit was orderly and not a crash.
     ///
     /// If the plan has just ended, this also takes the watch's last sample. Without that sample, the next
     /// daemon would count a reboot that follows the plan as an outage during the plan.
@@ -359,8 +365,8 @@ impl RecordGuard<'_> {
         site.helper.create_directory()?;
         let coverage = match self.coverage.clone() {
             Some(earlier) if earlier.listener == *settings => earlier,
-            // Each of the next two cases keeps the listener: it still has writes to replay, or its
-            // settings already cover the new ones.
+            // Keep the earlier listener and its coverage if it still has writes to replay, or if it is
+            // running with settings that include everything that the new ones ask for.
             Some(earlier) if !control.is_finished() => earlier,
             Some(earlier) if control.is_running() && earlier.listener.covers(settings) => earlier,
             Some(earlier) => match dismiss(&control, START_TIMEOUT).await? {
@@ -369,7 +375,8 @@ impl RecordGuard<'_> {
             },
             None => {
                 match dismiss(&control, START_TIMEOUT).await? {
-                    // No watch is recorded, so any listener's report is left over and was already read.
+                    // No watch is in progress, so a report on disk belongs to an earlier watch, which has
+                    // already read it.
                     Dismissal::Exited => self.clear_report()?,
                     // A listener still has writes, but the record of its watch was lost. The new watch
                     // adopts it, so that its writes are replayed and its report is collected.
@@ -383,8 +390,8 @@ impl RecordGuard<'_> {
             }
         };
         self.coverage = Some(coverage.clone());
-        // `accepts_loss` is the plan's consent to lose replicated writes. `lock_record` refreshes it only
-        // for an existing watch, so a new watch gets its first value here.
+        // `accepts_loss` is the plan's consent to lose replicated writes. `lock_record` copies it from the
+        // plan only while a watch exists, so a new watch must copy it here.
         let plan = site.link.active_plan();
         self.accepts_loss |= plan.is_some_and(|plan| plan.accepts_loss);
         self.observe().await;
@@ -412,23 +419,25 @@ impl RecordGuard<'_> {
         }
     }
 
-    /// Takes a sample, unless the watch has taken its last one: the first after both the plan and the
-    /// replay have ended. The listener then exits, and a later sample would blame the plan for an
-    /// operator's restart.
+    /// Takes a sample, unless the watch has taken its last one. The last sample is the first one after both
+    /// the plan and the replay have ended. The listener then exits, so further samples would count any
+    /// later restart by an operator as an outage during the plan.
     ///
-    /// The caller reads `has_plan_ended` before the sample, so their order is known without comparing
-    /// clocks.
+    /// The caller must read `has_plan_ended` before this call. That proves, without comparing clocks, that
+    /// the last sample was taken after the plan's end.
     async fn observe_until_over(&mut self, has_plan_ended: bool) {
         if self.has_last_sample {
             return;
         }
         let is_over = self.coverage.is_some() && has_plan_ended && self.is_idle();
         self.observe().await;
-        // Keep sampling during a review, or while an operator may still start a drained node's database.
+        // An operator may stop the database of a drained node, and has a grace period after the drain in
+        // which to start it again (`awaits_start`). Keep sampling during that period, and during a review.
         if self.awaits_start() || self.is_review_open() {
             return;
         }
-        // The operator has left that database down, so it misses writes once the listener exits.
+        // If the drained node's database is still down after the grace period, it will miss writes once the
+        // listener exits. Note that loss.
         if is_over && self.is_left_down() {
             self.note_unless_unreplicated(vec![Note::Down]).await;
         }
@@ -448,9 +457,10 @@ impl RecordGuard<'_> {
     /// Tells the listener whether it is wanted, collects its report if it is idle, and carries out
     /// `next_action`.
     ///
-    /// `plan` is also `None` if the cluster state lacks this node. That is permanent after the node's
-    /// removal, so waiting for the plan could keep the listener forever. Ending the watch is safe: every
-    /// stored write has been replayed by then, and the unreported losses are kept.
+    /// `plan` is also `None` if the cluster state lacks this node, and the watch then ends as after a plan.
+    /// A node that has left the cluster would otherwise keep its listener forever. Ending the watch loses
+    /// nothing: it ends only once every stored write is replayed, and the record keeps the unreported
+    /// losses.
     async fn maintain(&mut self, plan: Option<ActivePlan>) -> Result<(), DataError> {
         let Some(coverage) = self.coverage.clone() else {
             return Ok(());

@@ -8,8 +8,8 @@
 //! - The *carry* is the host's record of the holder, the export, and any import that is due.
 //! - A *plan* is an operation on the cluster, such as a rolling update or the drain of a node.
 //!
-//! Aegis writes its vault's files at each change, although it may never read them back. Their
-//! modification time therefore shows whether a process has changed its secrets.
+//! Aegis writes the vault to files at each change, but only some versions and configurations load those
+//! files at the next start. Their modification time shows whether a process has stored or changed a secret.
 
 use aegis_updates_model::data::Carry;
 use aegis_updates_model::fleet::intent::{Goal, Intent};
@@ -43,8 +43,8 @@ pub struct CarryFacts {
     pub plan: PlanActivity,
     /// A plan has left the node unhealthy.
     pub is_node_failing: bool,
-    /// The export was made as systemd stopped the database, and the host has not learned the cluster's
-    /// state since, as after a reboot.
+    /// systemd triggered the export when it stopped the database, as at a reboot, and the host has not
+    /// learned since then whether a plan is active.
     pub is_export_from_stop: bool,
     /// systemd is stopping the database. The secrets are already exported, but the process has yet to
     /// exit.
@@ -60,8 +60,9 @@ impl CarryFacts {
     /// Whether an export must stay on disk after its import.
     ///
     /// During a plan, and while a plan has left the node unhealthy, the database may crash and need the
-    /// export again. If the host does not know yet whether a plan is active, it assumes so. The exception
-    /// is an export that was made at a stop by systemd, because such a stop happens outside a plan.
+    /// export again. If the host does not know yet whether a plan is active, it assumes that one is. It
+    /// makes no such assumption if a stop by systemd triggered the export, because such a stop happens
+    /// outside a plan.
     pub const fn needs_export(&self) -> bool {
         match self.plan {
             PlanActivity::Unknown => !self.is_export_from_stop,
@@ -75,19 +76,21 @@ impl CarryFacts {
 pub enum CarryStep {
     /// Do nothing until the process that systemd is stopping has exited.
     Wait,
-    /// Record the holder's exit, and report any loss. This is urgent, because the next process
-    /// overwrites the vault's files, whose times show whether the holder had secrets.
+    /// Record the holder's exit, and report any lost secrets. This is urgent, because the next process
+    /// overwrites the vault's files, whose modification time shows whether the holder had secrets.
     Recover,
-    /// Once a process serves, import the export if that is due, and make that process the holder.
+    /// Wait until a database process serves, import the export into it if an import is due, and make it the
+    /// holder.
     Import,
     /// Export again, so that a crash neither loses a new secret nor revives a revoked one. Even a drained
     /// node needs this, because clients that bypass the load balancer can still change its secrets.
     RenewExport,
     /// Delete the export, so that secrets are on disk no longer than necessary.
     DropExport,
-    /// Record the time of the vault's files, which shows after a crash that the holder had secrets.
+    /// Store the modification time of the vault's files in the carry. If the holder crashes without an
+    /// export, that time shows that it had secrets to lose.
     RecordVault,
-    /// No export or import is needed. Only update the carry's record of what the holder has.
+    /// Export and import nothing. Only keep track of which data the holder has in memory.
     Watch,
 }
 
@@ -101,7 +104,7 @@ pub fn next_carry_step(carry: &Carry, facts: &CarryFacts) -> CarryStep {
         || (facts.needs_export() && !carry.export().is_empty());
     if facts.is_stop_pending {
         CarryStep::Wait
-    // `losses` are those that the host has found and has not reported yet.
+    // `losses` are the losses of data that the host has found, but has not reported yet.
     } else if has_holder_exited || !carry.losses().is_empty() {
         CarryStep::Recover
     } else if is_owed || carry.holder().is_none() {

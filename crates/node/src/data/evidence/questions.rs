@@ -14,9 +14,10 @@
 //!
 //! Neither a missing nor a failed answer can therefore be taken for evidence.
 //!
-//! A failed trial has two possible refusals. The message of `Objection::NotRehearsed` may advise
-//! `--skip-rehearsal`, which starts the binary without trials. Once a loss is suspected, that advice
-//! would lose the data, so the refusal is `Objection::Failed` instead.
+//! If a trial cannot be run, the refusal is normally `Objection::NotRehearsed`. Its message may advise the
+//! operator to pass `--skip-rehearsal`, which starts the binary without trials. If an earlier trial has
+//! already suggested that the binary loses records, following that advice could lose them. The refusal is
+//! then `Objection::Failed`, whose message has no such advice.
 
 use std::collections::BTreeSet;
 
@@ -30,16 +31,17 @@ use super::facts::Facts;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Question {
     Trial(Trial),
-    /// The models (kinds of data) whose live files differ from those in this copy.
+    /// The models (kinds of data) whose live files differ from those in this saved copy of the data
+    /// directory.
     Changes(CopyId),
     /// A listing of the files that belong to no model, among the live files or in a copy.
     OtherFiles(Files),
     /// A second count of the live database.
     Recount,
-    /// A count of the live database after its next save. The save changes the files, so this
-    /// discards the answers to all other questions.
+    /// A count of the live database after it has next saved its data to disk. That save changes the files,
+    /// so the host discards the answers to all other questions.
     AfterSave,
-    /// An export of this model, in a form that every version reads.
+    /// A conversion of this model: the host exports it in a format that older binaries can read too.
     Convert(String),
 }
 
@@ -61,8 +63,9 @@ impl From<Objection> for Stop {
 impl Facts {
     /// Asks for the outcome of `trial`.
     pub(crate) fn ask_for_trial(&self, trial: Trial) -> Result<&TrialOutcome, Stop> {
-        // The decision asks `Question::AfterSave` only after a trial has found too few records, so an
-        // answer to that question means that a loss is suspected.
+        // If a trial finds too few records, the live database may simply not have saved them yet, so the
+        // decision asks `Question::AfterSave`. An answer to that question therefore means that a loss is
+        // suspected.
         let suspects_loss = !self.answers.after_save.is_empty();
         match self.answers.trials.get(&trial) {
             Some(Ok(outcome)) => Ok(outcome),
@@ -102,13 +105,14 @@ impl Facts {
         }
     }
 
-    /// Asks for the models whose current files may differ from those in `copy`. The current files
-    /// (`files`) are the live ones, or the copy that will replace them after a failed start.
+    /// Asks for the models whose current files may differ from those in `copy`. The *current files*, which
+    /// `self.files()` returns, are those on which the binary will start. They are normally the live files.
+    /// After a failed update, they can be a saved copy that the host will restore first.
     pub(crate) fn ask_what_changed_since(&self, copy: &CopyId) -> Result<BTreeSet<String>, Stop> {
         match &self.files() {
             Files::Copy(current) if current == copy => Ok(BTreeSet::new()),
-            // The host cannot compare two copies, so every model may differ, and so may the files of no
-            // model.
+            // The host cannot compare two copies. Assume that everything differs: each model that can be
+            // restored, and the files that belong to no model.
             Files::Copy(_) => {
                 let mut all = self.layout.restorable.clone();
                 all.insert(OTHER_FILES.to_owned());
@@ -121,7 +125,8 @@ impl Facts {
         }
     }
 
-    /// Asks for a second count of the live database, which only a suspected loss calls for.
+    /// Asks for a second count of the live database. The decision asks for it only if it suspects a loss,
+    /// so a failed count is `Objection::Failed`.
     pub(crate) fn ask_for_recount(&self) -> Result<&Reading, Stop> {
         match &self.answers.recount {
             Some(Ok(reading)) => Ok(reading),
@@ -130,17 +135,20 @@ impl Facts {
         }
     }
 
-    /// Whether a finished trial of the current files suggests a loss that the operator has not
-    /// accepted. A refusal must then not advise `--skip-rehearsal`.
+    /// Whether a finished trial of the current files suggests a loss that the operator has not accepted. If
+    /// so, the caller's refusal must not advise `--skip-rehearsal`.
     pub(crate) fn has_seen_shortfall(&self) -> bool {
         self.answers.trials.iter().any(|(trial, outcome)| {
             trial.files == self.files() && outcome.as_ref().is_ok_and(|it| self.shows_shortfall(it))
         })
     }
 
-    /// Whether a binary of the trial found files that were damaged since the last verified count, or
-    /// fewer records than the live database holds. Without a live count, the trial's first binary is the
-    /// reference. Models whose loss the operator has accepted do not count.
+    /// Whether any binary in the trial shows a loss that the operator has not accepted. There are two signs
+    /// of a loss:
+    ///
+    /// - The binary cannot read data that was readable in the last count that passed the data checks.
+    /// - The binary counts fewer records than the live database. If the live database was not counted, the
+    ///   count of the trial's first binary takes its place.
     fn shows_shortfall(&self, outcome: &TrialOutcome) -> bool {
         let [first] = outcome.readings();
         let reference = self.counted().or(first.ok());

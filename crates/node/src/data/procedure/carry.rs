@@ -7,9 +7,10 @@
 //! - The *holder* is the process that has the secrets. The *carry* is the stored record of the holder, the
 //!   export, and any import that is due.
 //! - The carry is *in doubt* if a holder has exited with secrets that the export may lack.
-//! - Aegis writes the vault to files, but only some versions and settings read it back. `MemoryState` has
-//!   the running process and the last write time of those files. The process is *in use* if it has written
-//!   them since its start, which shows without a login that it has stored secrets.
+//! - Aegis writes the vault to files at each change, but only some versions and configurations load those
+//!   files at a start. `MemoryState` identifies the running process, and has the files' last write time.
+//! - A process is *in use* if it has written the vault's files since its start. The host can thus tell that
+//!   the process has stored secrets, without logging in to the database.
 //! - A *fence* identifies a period in which clients were shut out, so that none could write.
 //! - A *rehearsal* checks a restart in advance, while the node still serves.
 //! - A *sealed* vault returns no secret until an operator enters its passphrase.
@@ -30,8 +31,9 @@ use crate::data::decision::Verdict;
 use crate::data::evidence::{Facts, Live, Situation};
 
 impl<H: DataHost> Step<'_, H> {
-    /// Updates the carry if the holder has exited, and returns the current `MemoryState`. Returns
-    /// `None` for a database that keeps nothing only in memory.
+    /// If the holder has exited, notes in the carry that an import is due, or that the carry is in doubt.
+    /// Outside a planned restart, it also notes the loss of the data that a holder without a data directory
+    /// had. Returns the current `MemoryState`, or `None` for a database that keeps nothing only in memory.
     pub(super) async fn note_exit(&mut self) -> Result<Option<MemoryState>, DataError> {
         let in_memory = self.host.layout().in_memory;
         if in_memory.is_empty() {
@@ -47,12 +49,12 @@ impl<H: DataHost> Step<'_, H> {
         Ok(Some(memory))
     }
 
-    /// Exports the running process's memory, and sets `Facts::left_by_export` to the records that the
-    /// export leaves out. The later decision refuses the restart unless the operator has accepted their
-    /// loss.
+    /// Exports the running process's memory, and sets `Facts::left_by_export` to the secrets that the
+    /// export leaves out. The caller's decision then refuses the restart unless the operator has accepted
+    /// their loss. `facts.live` tells whether the host has just been able to count the database's records.
     ///
     /// A rehearsal only probes what could be exported, and returns a finding that states what will be
-    /// carried. A real export returns a finding only if the settings could not be exported.
+    /// carried. A real export returns a finding only if the shield's settings could not be exported.
     pub(super) async fn export_memory(
         &mut self,
         mut facts: Facts,
@@ -74,14 +76,15 @@ impl<H: DataHost> Step<'_, H> {
         match &mut facts.live {
             Live::Stopped => return Ok((None, facts)),
             Live::Uncounted { why, .. } if why.is_login() => {
-                // No export is possible without a login. The rehearsal has already reported a login problem
-                // that existed then, so report only a refusal after it, as when the password has changed.
+                // The daemon cannot log in, so it cannot export. Tell the operator only if the database
+                // refuses the login at the real restart, as after a change of the password. Any other login
+                // problem has already been reported in the rehearsal.
                 let is_refused = *why == DataError::LoginRefused && !is_rehearsal;
                 let finding = is_refused.then(|| Finding::SettingsNotExported(why.clone()));
                 return Ok((finding, facts));
             }
-            // The database cannot be counted, but an earlier export still has every secret. Clear `in_use`,
-            // the list of what the restart may lose.
+            // The database cannot be counted, but an earlier export still has every secret. The restart
+            // therefore loses none, so clear `in_use`, which lists the kinds of data that it may lose.
             Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
                 in_use.clear();
                 return Ok((None, facts));
@@ -97,8 +100,9 @@ impl<H: DataHost> Step<'_, H> {
         };
         let finding = match self.host.export(mode).await {
             Ok(mut exported) => {
-                // The vault's files have been written, and no export with secrets awaits its import. A
-                // sealed vault may then be hiding secrets that this export could not read.
+                // A sealed vault looks empty, so this export omits any secrets in it. Count them as left
+                // out if the vault has ever written its files. The exception is an earlier export that
+                // still awaits its import, because that export has the secrets.
                 let is_exported = carry.is_import_due() && carry.export().secrets > 0;
                 if memory.written_unix_ms.is_some() && !is_exported {
                     exported.left.extend(hidden_by_seal(&facts));
@@ -116,8 +120,9 @@ impl<H: DataHost> Step<'_, H> {
             // The export was interrupted, but the database has just responded to a count. Return the error,
             // so that the step is retried.
             Err(why) if why.is_interruption() && facts.counted().is_some() => return Err(why),
-            // After the failures below, `left_by_export` stays `None`, so the restart needs the operator's
-            // consent to lose all secrets. Losing the settings needs no consent, so it is only reported.
+            // After any other failure, `left_by_export` stays `None`, so the restart needs the operator's
+            // consent to lose all secrets. Losing the shield's settings needs no consent, so a finding
+            // tells the operator about it if a real export got a bad response.
             Err(why @ DataError::BadResponse { .. }) if mode != ExportMode::Probe => {
                 Some(Finding::SettingsNotExported(why))
             }
@@ -126,8 +131,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok((finding, facts))
     }
 
-    /// Imports the export into the running process if that is due, and records the loss of any secrets that
-    /// the previous process took with it. The caller stores `self.records`.
+    /// Imports the export into the running process, which runs `binary`, if an import is due. If the carry
+    /// is in doubt, this first decides whether secrets were lost, and records any loss. The caller stores
+    /// `self.records`.
     pub(super) async fn import(&mut self, binary: Digest) -> Result<(), DataError> {
         let fence = self.host.fence();
         let Some(memory) = self.note_exit().await? else {
@@ -153,11 +159,11 @@ impl<H: DataHost> Step<'_, H> {
     ) -> Result<(), DataError> {
         let waiting = self.records.carry().clone();
         self.records.carry_mut().begin_import(before);
-        // Store the carry first. The import rewrites the vault's files, and their write time is the only
-        // other evidence of what the previous process held.
+        // Store the carry before the import overwrites the vault's files. Until the carry is on disk, only
+        // the write time of those files shows whether the previous process had secrets.
         match self.store().await {
-            // A full disk must not prevent the import, so return to the carry from before `begin_import`.
-            // If that version is already on disk, `store` writes nothing and succeeds.
+            // A full disk must not prevent the import, so undo `begin_import` and store again. That
+            // succeeds if the earlier carry is already on disk, because `store` then writes nothing.
             Err(why) if why.is_disk_full() => {
                 *self.records.carry_mut() = waiting.clone();
                 self.store().await?;
@@ -243,12 +249,13 @@ impl<H: DataHost> Step<'_, H> {
     }
 }
 
-/// Returns the possible loss of a sealed vault's stored secrets, if the task starts another binary than the
-/// one that wrote the files (`facts.writer`).
+/// Returns a sealed vault's secrets as a possible loss, if the restart changes the binary.
 ///
-/// A vault that has started sealed reports no secrets, so no count would reveal their loss, and an older
-/// binary may replace the vault with an empty one. The automatic rollback (`recovery`) of a binary that has
-/// not passed its data checks is exempt.
+/// A sealed vault reports no secrets, and an older binary may replace it with an empty vault. The counts
+/// before and after the restart would both be zero, and would not reveal that loss.
+///
+/// Returns `None` for the host's automatic rollback (`recovery`) from a binary that has not passed its data
+/// checks, so that a sealed vault does not block that rollback.
 fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
     let (task, live) = (&facts.task, facts.counted()?);
     let model = live.sealed.iter().find(|model| !live.has_records(model))?;
@@ -259,14 +266,16 @@ fn hidden_by_seal(facts: &Facts) -> Option<Loss> {
 }
 
 impl<H: DataHost> Check<'_, H> {
-    /// Lets a restarted node serve although its vault is sealed, by removing the vault from the losses in
-    /// `verdict`, the result of the comparison after the restart.
+    /// Lets a restarted node serve although its vault is sealed. `Check` compares the data after a restart
+    /// with the data before it. Its result, `verdict`, lists a sealed vault as a loss, which this function
+    /// removes.
     ///
-    /// If the update can be rolled back, the release may be what sealed the vault. The loss is then removed
-    /// only if the previous binary, run on a copy of its own files, also starts with a sealed vault.
+    /// An operator can unseal a vault only once clients are let in, so the node must be allowed to serve.
+    /// The import stays due, and the export is kept until the vault has been seen to hold every secret.
     ///
-    /// The node must be allowed to serve because an operator can unseal a vault only once clients are let
-    /// in. The import stays due, so the export is kept until the vault has been seen to hold every secret.
+    /// If the update can be rolled back, the new release may be what sealed the vault. This function then
+    /// runs the previous binary on a copy of the files from before the restart (the `origin`). It removes
+    /// the loss only if that binary also starts with a sealed vault.
     pub(super) async fn excuse_sealed(&mut self, verdict: &mut Verdict) -> Result<(), DataError> {
         let is_sealed = |loss: &&Loss| matches!(&loss.amount, Amount::NotServed { why, .. } if *why == DataError::sealed());
         let Some(Loss { model, .. }) = verdict.missing.iter().find(is_sealed).cloned() else {
@@ -291,8 +300,9 @@ impl<H: DataHost> Check<'_, H> {
     }
 }
 
-/// Records a running process as the holder although it cannot take its import yet. Clients may
-/// store new secrets in it meanwhile, and its exit must not lose those unnoticed.
+/// Records the running process as the holder while the import into it has to wait. Clients may store new
+/// secrets in that process meanwhile, and the host notices their loss only at a holder's exit. Does nothing
+/// during a planned restart.
 pub async fn postpone_import(host: &mut impl DataHost) -> Result<(), DataError> {
     let mut step = Step::load(host).await?;
     if step.records.carry_between_restarts().is_some()
