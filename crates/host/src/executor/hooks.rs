@@ -1,8 +1,10 @@
 //! Runs the hooks and checks that are defined in this host's configuration file.
 //!
-//! A *hook* is an operator's command that runs at a fixed point of an update, for example after the
-//! drain. A *named hook* runs only in a plan that requests it with `roll --hook NAME`. A *check* is an
-//! operator's test of whether a new release works on this host. The file is read again for each use.
+//! A *hook* is an operator's command that runs at a fixed point of an update, for example to tell a load
+//! balancer that the node has been drained. A *named hook* runs only in a plan that requests it with
+//! `roll --hook NAME`. A *check* is an operator's test of whether a new release works on this host. The
+//! checks run at the end of the *soak*, the time for which an updated node must stay healthy, and must pass
+//! before the roll moves on. The configuration file is read again for each use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -130,8 +132,8 @@ impl HookRunner {
         Ok(run_subprocess(&select(hooks), &self.node, "", limit).await?)
     }
 
-    /// Returns a problem to report to the operator: a failed `after_undrain` hook, or a check that
-    /// fails during the soak (the time for which an updated node must stay healthy).
+    /// Returns a problem to report to the operator: a failed check while the node is soaking, or else a
+    /// failed `after_undrain` hook. `step` is the current step of the node's update.
     pub(crate) fn problem(&self, step: Option<Step>) -> Option<HostProblem> {
         let check_failure = || self.check_failure.locked().clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
@@ -143,8 +145,9 @@ impl HookRunner {
         })
     }
 
-    /// Runs the `after_drain` hook. The node has just left rotation, so any pending retry of
-    /// `after_undrain` is cancelled, and the `after` commands of the named hooks become due again.
+    /// Runs the `after_drain` hook. Also cancels any pending retry of `after_undrain`, which would invite
+    /// clients back to a database that is about to stop. A drain precedes a new restart, so this resets
+    /// `after_hooks_done` too.
     pub(crate) async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
         let _guard = self.hook_lock.lock().await;
         *self.undrain_failure.locked() = None;
@@ -159,8 +162,8 @@ impl HookRunner {
         })
     }
 
-    /// Returns the restore hook's command. Rejects a backup name with unsafe characters, because
-    /// the name comes from the Raft log and is passed to an operator's script.
+    /// Returns the restore hook's command, or fails if none is configured. Rejects a backup name with
+    /// unsafe characters, because the name comes from the Raft log and is passed to an operator's script.
     pub(crate) async fn restore_command(&self, backup: &str) -> Result<Vec<String>, Failure> {
         let (_, hooks) = self.load_config().await.map_err(config_error)?;
         let is_safe_char =
@@ -181,9 +184,9 @@ impl HookRunner {
         Err(Failure::new(FailureKind::Permanent, why))
     }
 
-    /// Restores a database backup with the restore hook. The hook shares `lock`, which guards all work on
-    /// the database. If this daemon dies, the next one therefore finds the hook and kills it before
-    /// acting.
+    /// Restores a database backup with the restore hook. `lock` is the file lock that guards all work on
+    /// the database, and the hook's PID is recorded with it. If this daemon dies, the next daemon finds
+    /// that PID and kills the hook before it touches the database.
     pub(crate) async fn restore(
         &self,
         restore: &Restore,
@@ -206,8 +209,8 @@ impl HookRunner {
         Ok(())
     }
 
-    /// Checks that the plan's named hooks are defined, before the node is changed. Also makes their
-    /// `after` commands due again for the new update.
+    /// Checks that the plan's named hooks are defined, before the node is changed. Also resets
+    /// `after_hooks_done`, so that their `after` commands run in the new update.
     pub(crate) async fn require_named(&self, names: &[HookName]) -> Result<(), Failure> {
         *self.after_hooks_done.locked() = false;
         self.resolve_named(names).await.map(drop)
@@ -254,8 +257,9 @@ impl HookRunner {
         resolved.collect()
     }
 
-    /// Runs the `after_undrain` hook. A failure never keeps the node out of rotation. But `run_checks`
-    /// fails until a retry succeeds, so no other node is updated meanwhile.
+    /// Runs the `after_undrain` hook. If the hook fails, the node still returns to rotation. But
+    /// `run_checks` then fails until a retry succeeds, so the soak cannot end and the roll does not move
+    /// on.
     pub(crate) async fn on_undrained(&self) {
         let _guard = self.hook_lock.lock().await;
         self.run_after_undrain().await;
@@ -298,9 +302,9 @@ impl HookRunner {
         }
     }
 
-    /// Runs the configured checks and returns the first failure. Only a check that has failed is a
-    /// permanent failure. An inconclusive check, an unreadable configuration and a failed `after_undrain`
-    /// hook are transient, because a retry may succeed.
+    /// Runs the configured checks and returns the first failure. The failure is `Permanent` only if a check
+    /// has rejected the release. An inconclusive check, an unreadable configuration and a failed
+    /// `after_undrain` hook are `Transient`, because a retry may succeed.
     async fn run_checks(&self, time_limit: Millis) -> Result<(), (FailureKind, HostProblem)> {
         if let Some((_, why)) = self.undrain_failure.locked().clone() {
             return Err((FailureKind::Transient, why));
@@ -334,8 +338,8 @@ impl HookRunner {
 }
 
 impl Executor {
-    /// Runs the `after` commands of the plan's named `hooks`, unless they have already succeeded. Then
-    /// runs this host's checks of the new release.
+    /// Runs the `after` commands of the plan's named `hooks`, unless they have already succeeded. Then runs
+    /// this host's checks of the new release, and stores their result for `HookRunner::problem`.
     pub(super) async fn check(
         &self,
         hooks: &[HookName],

@@ -11,16 +11,17 @@
 //! Records are counted by *model*, a kind of data such as SQL. A *whole copy* is the copy of the entire
 //! data directory that `roll --back-up-data` makes, and that a rollback restores.
 //!
-//! The `node` crate's `data::procedure` makes every decision, and keeps what it knows in `state.records`.
-//! A `Session` gives it the facts and operations of this host for one step. A `Protector` runs the steps,
-//! and consists of these parts:
+//! The `node` crate's `data::procedure` makes every decision. It keeps its progress and results in the
+//! *stored state* (`state.records`, which holds none of the database's records). A `Session` gives the
+//! procedure the facts and operations of this host for one step. A `Protector` runs the steps, and consists
+//! of these parts:
 //!
 //! | Part | Owns | Uses |
 //! |---|---|---|
 //! | `StateFile` | The stored state, and the lock that lets only one step run at a time | |
 //! | `Secrets` | The export of the secrets, which Aegis forgets at a restart | `StateFile` |
 //! | `StartSettings` | An operator's change of the database's settings, which a plan applies | `StateFile` |
-//! | `Standby` | The record of replicated writes that may have been missed | `StateFile` |
+//! | `Standby` | The tracking of replicated writes that the node may have missed | `StateFile` |
 //! | `FenceControl` | The fence | `StateFile`, `Standby` |
 //!
 //! Between steps, a `RunMonitor` follows the starts and exits of the database. `preview` and `catalog`
@@ -97,7 +98,7 @@ pub use self::site::Site;
 pub use self::standby::Standby;
 use self::state_file::StateFile;
 
-/// Returns the losses that the data checks have stored, and not yet passed to the ledger.
+/// Returns the data losses that are in the stored state, and have not yet been passed to the ledger.
 pub async fn stored_losses(helper: &launcher::Helper) -> Vec<LostData> {
     let state = state::State::load(helper).await.unwrap_or_default();
     let delivery = state.records.delivery(true);
@@ -124,10 +125,10 @@ pub struct Protector {
     files_at_exit: FilesAtExit,
     /// How the database's last process ended, according to the ledger.
     last_exit: Mutex<LastExit>,
-    /// The node is unhealthy or awaits its rollback. Assumed until the driver first calls `note_failing`.
+    /// The node is unhealthy or awaits its rollback. True until the driver first calls `note_failing`.
     is_failing: AtomicBool,
-    /// The ledger has a loss of replicated writes that no operator has acknowledged. Assumed until the
-    /// driver first calls `note_losses`.
+    /// The ledger has a loss of replicated writes that no operator has acknowledged. True until the driver
+    /// first calls `note_losses`.
     has_lost_writes: AtomicBool,
 }
 
@@ -161,7 +162,7 @@ impl Protector {
         self.is_failing.store(is_failing, Ordering::Relaxed);
     }
 
-    /// Takes `has_lost_writes` and `last_exit` from the ledger.
+    /// Updates `has_lost_writes` and `last_exit` from the ledger.
     pub(crate) fn note_losses(&self, ledger: &Ledger) {
         let mut losses = ledger.unacknowledged_losses();
         let has_lost = losses.any(|it| it.model == REPLICATED_WRITES);
@@ -203,8 +204,9 @@ impl Protector {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         session.is_rehearsal = matches!(effect, DataEffect::Rehearse(_));
         session.is_comparison = *effect == DataEffect::Compare;
-        // A comparison may be started early, to list the files in advance. It must not count the records
-        // early too, so the count waits for the length of that lead.
+        // `Compare` normally starts when the database needs one more healthy probe. It may start `lead`
+        // earlier, to list the data files in advance. Delay its count by `lead`, so that the records are
+        // still counted at the usual time.
         if session.is_comparison
             && let Some(lead) = work.and_then(Work::comparison_lead)
         {
@@ -213,9 +215,9 @@ impl Protector {
         let intent = work.map(|it| &it.intent);
         let mut settings_notes = Vec::new();
         if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect {
-            // No count would reveal a loss in the rollback of a node without data checks, so its whole
-            // copy must be usable. An update instead records the settings with which the new binary will
-            // start.
+            // If this node's records cannot be counted, its rollback relies on the whole copy, and nothing
+            // would detect a loss afterwards. Check in advance that the copy is usable. For an update,
+            // record the settings with which the new binary will start.
             if task.is_rollback && !session.state.records.is_checked() {
                 let usable = session.check_whole_copy_is_usable(task.target).await;
                 usable.map_err(Objection::Failed)?;
@@ -234,6 +236,7 @@ impl Protector {
                 let prepared = prepared.ok_or_else(Failure::cancelled)?;
                 let mut prepared =
                     prepared.map_err(|objection| session.explain(task, objection))?;
+                // Estimate the restart's duration, and warn if clients will wait long.
                 let deadlines = intent.map(|it| it.deadlines.clone()).unwrap_or_default();
                 let long_wait = session
                     .record_forecast(task, &deadlines, &prepared.findings)
@@ -242,8 +245,9 @@ impl Protector {
                 let will_fail_requests = session.observations.will_fail_requests;
                 let mut outcome =
                     DataOutcome::from_rehearsal(&prepared.findings, will_fail_requests);
-                // If the data checks apply to this node, also try any changed settings. Warn about an
-                // untested Aegis version, and about the directory in which the copies are stored.
+                // If the data checks apply to this node, also test any settings that the operator has
+                // changed. Warn about an untested Aegis version, and about any problem with the directory
+                // that stores the copies.
                 if prepared.is_checked {
                     let tried = Box::pin(session.try_settings(task)).await;
                     settings_notes
@@ -258,8 +262,8 @@ impl Protector {
                         outcome.notes.extend(notes.iter().map(NodeFinding::notice));
                     }
                 }
-                // Warn if the drain will send clients to another node, where their writes would stay
-                // behind.
+                // Warn if the drain will send clients to another node, because their unreplicated writes
+                // would be missing here when they return.
                 if self.site.strands_writes().await {
                     outcome.notes.push(NodeFinding::strands_writes());
                 }
@@ -267,7 +271,8 @@ impl Protector {
             }
             DataEffect::Protect(task) => {
                 *self.last_rehearsal.restart_began.locked() = Some(Instant::now());
-                // Only the first attempt of a restart records when clients began to wait.
+                // Record when clients begin to wait. If `restart_coverage` is set, an earlier attempt at
+                // this restart has already shut them out, and the earlier time stays.
                 if session.state.restart_coverage.is_none() {
                     session.state.held_since = fence::boot_time();
                 }
@@ -276,19 +281,22 @@ impl Protector {
                 DataOutcome {
                     protection: Protection {
                         comparison_due: prepared.is_checked,
-                        // If the process manager cannot leave the database stopped, only the binary's
-                        // missing execute permission keeps it down while files are copied or restored.
+                        // Whether the process manager is to keep the database stopped while files are
+                        // copied or restored. If the manager cannot do that, the start lock alone keeps the
+                        // database down.
                         stays_down: prepared.is_checked
                             && self.site.process.check_can_stay_stopped().await.is_ok(),
                         holds_writes: session.state.restart_coverage.is_some(),
-                        // Whether a failed start may be tried again without the firewall rules.
+                        // If a rollback to the last verified binary fails to start, the fence's firewall
+                        // rules may be the cause. This flag permits another attempt without them.
                         may_step_aside: session.state.records.may_step_aside(),
                     },
                     ..DataOutcome::from_findings(&prepared.findings)
                 }
             }
             DataEffect::Compare => {
-                // If this restart has created the database's first user, the count needs that login.
+                // If this restart has created the database's first user, the count must log in as that
+                // user.
                 session.adopt_first_administrator().await;
                 let has_started = session.state.records.has_started();
                 let copy = session.state.records.restart_copy().cloned();
@@ -322,7 +330,8 @@ impl Protector {
             }
             DataEffect::Replay => {
                 let replay = async {
-                    // The ledger has the losses from `Compare` by now, so the records can forget them.
+                    // The ledger has stored the losses that `Compare` found, so remove them from the stored
+                    // state.
                     procedure::confirm_reported(&mut session).await?;
                     self.fence.replay(&mut session.state).await
                 };
@@ -348,16 +357,17 @@ impl Protector {
     /// Returns the state of the data checks that this host reports to the cluster.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) fn status(&self) -> DataStatus {
-        // A background check tests which binaries can read the data, and stores its result in the state.
-        // Read the list of examined binaries first, so that the state has the result for each of them.
+        // A background task examines which binaries can read the data, and puts each result in the stored
+        // state. Read its list of examined binaries before the state. In the other order, the status could
+        // list a binary as examined and lack its result.
         let examined = self.probed_binaries.examined();
         let state = self.state_file.published();
         let mut status = state.map(|it| it.records.status()).unwrap_or_default();
         status.examined_binaries = examined.filter(|_| self.site.adapter.surveys_files());
         status.pending_losses.extend(self.standby.pending_losses());
-        // Table gaps show which tables lack replicated writes. The records hold those found outside a
-        // plan, and `Standby` those found during one. A plan clears the gaps in the records, so any there
-        // are the newer ones. Gaps are shown only until an operator acknowledges the loss.
+        // Table gaps show which tables lack replicated writes. The stored state has the gaps found outside
+        // a plan, and `Standby` has those found during one. Each plan clears the former, so if they exist,
+        // they are the newer ones. Gaps are shown only until an operator acknowledges the loss.
         if status.table_gaps.is_empty() {
             status.table_gaps = self.standby.table_gaps.locked().clone();
         }
@@ -368,7 +378,8 @@ impl Protector {
         status
     }
 
-    /// Like `status`, with the losses of replicated writes that the ledger has yet to deliver.
+    /// Like `status`, but adds the losses of replicated writes that are in the ledger and have not yet been
+    /// reported to the cluster.
     pub(crate) fn status_with(&self, ledger: &Ledger) -> DataStatus {
         let mut status = self.status();
         for observation in &ledger.outbox {
@@ -389,16 +400,17 @@ impl Protector {
         state.map_or(true, |it| it.records.delays_start_of(binary))
     }
 
-    /// Copies and restores data while the database is down, before `binary` starts. If `copy` is set,
-    /// this makes a whole copy. If `is_rollback` is set instead, the binary's whole copy, if any, is
-    /// restored. Safe to repeat.
+    /// Copies and restores data while the database is down, before `binary` starts. If `copy` is set, this
+    /// makes a whole copy. Otherwise, if `is_rollback` is set and a whole copy of `binary`'s files exists,
+    /// this restores it. Safe to repeat.
     pub(crate) async fn before_start(
         &self,
         binary: Digest,
         copy: Option<&DataCopy>,
         is_rollback: bool,
     ) -> Result<(), Failure> {
-        // The unit's stop command may have been let through the fence. Close that opening.
+        // The host may have opened the fence for the process manager's stop command, which can need to
+        // connect to the database. The database has stopped, so close the fence again.
         self.fence.end_admission().await;
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         let Some(copy) = copy else {
@@ -418,8 +430,8 @@ impl Protector {
         Ok(prepared.map_err(|_| Objection::Failed(DataError::failed(why)))??)
     }
 
-    /// Checks that the disk has room for two copies of the data: the whole copy, and the files that its
-    /// restore would replace.
+    /// Checks that the disk has room for two copies of the data: the whole copy, and the copy in which a
+    /// rollback saves the current files before it restores the whole copy.
     pub(crate) async fn check_whole_copy(&self) -> Result<(), Failure> {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         session
@@ -431,15 +443,15 @@ impl Protector {
         checked.map_err(|why| Objection::Failed(why).into())
     }
 
-    /// Whether this binary has a whole copy, which a rollback must restore before the binary starts.
-    /// Returns true if the copies cannot be listed.
+    /// Whether a whole copy of this binary's files exists, which a rollback must restore before the binary
+    /// starts. Returns true if the copies cannot be listed.
     #[cfg_attr(feature = "testing", visibility::make(pub))]
     pub(crate) async fn has_whole_copy(&self, binary: Digest) -> bool {
         let copy = async {
             let mut session = Session::new(self, self.state_file.lock().await?);
             procedure::whole_copy_of(&mut session, binary).await
         };
-        // `--back-up-data` requires a configured directory.
+        // `--back-up-data` requires a configured data directory, so a node without one has no whole copy.
         self.site.data_dir.is_some() && !matches!(copy.await, Ok(None))
     }
 
@@ -453,13 +465,14 @@ impl Protector {
         retire.await.map_err(|why| Objection::Failed(why).into())
     }
 
-    /// Drops the restart in progress, because a database backup is about to replace all data.
+    /// Makes the data checks forget the restart in progress, because a database backup is about to replace
+    /// all data.
     pub(crate) async fn abandon_restart(&self) -> Result<(), Failure> {
         let mut session = Session::begin(self).await.map_err(Objection::Failed)?;
         let abandoned = procedure::abandon(&mut session).await;
         abandoned.map_err(Objection::Failed)?;
-        // Record the process's exit now. The vault's files show whether that process held secrets, and
-        // the backup may replace them.
+        // Record the exit of the database's process now. The host reads the vault's files to learn whether
+        // that process held secrets that are now lost, and the backup may replace those files.
         if let Err(why) = Box::pin(procedure::catch_up(&mut session, true)).await {
             tracing::warn!(%why, "cannot record the database's exit before the restore");
         }
@@ -476,6 +489,7 @@ impl Protector {
 /// The newest real Aegis that the tests run. A newer version only gets a warning.
 const NEWEST_TESTED_AEGIS: &str = "0.3.0";
 
+/// Returns a warning if `version` is newer than `NEWEST_TESTED_AEGIS`.
 fn untested_note(version: &str) -> Option<String> {
     is_below(NEWEST_TESTED_AEGIS, version).then(|| {
         format!(

@@ -34,7 +34,7 @@ pub struct Site {
     pub helper: Helper,
     /// Where the database's binary is installed.
     pub install: Install,
-    /// Directories that hold binaries by digest.
+    /// The directories in which this host stores database binaries, each named by its digest.
     pub binaries: Vec<PathBuf>,
     /// Caches the hashes of binaries.
     pub digests: Arc<DigestCache>,
@@ -52,8 +52,8 @@ pub struct Site {
 }
 
 impl Site {
-    /// Returns the files through which the daemon directs the listener, the process that keeps
-    /// clients out during a restart.
+    /// Returns the files through which the daemon directs the listener. That helper process makes clients
+    /// wait and stores the peers' writes during a restart.
     pub(super) fn control(&self) -> Control {
         Control::new(&self.helper.directory)
     }
@@ -69,7 +69,8 @@ impl Site {
     pub(crate) fn location_of(&self, launch: Option<&Launch>) -> Option<Location> {
         let configured = self.data_dir.as_ref();
         let found = Location::find(&self.adapter, configured, launch, &self.helper.directory)?;
-        // A binary may be installed inside the data directory, and must not be treated as data.
+        // A binary may be installed inside the data directory. List the paths of the installed binaries, so
+        // that they are not treated as data.
         let shared_binary = self.install.shared().into_iter();
         let binaries = shared_binary.chain([self.install.swap_path()]);
         Some(Location {
@@ -78,9 +79,9 @@ impl Site {
         })
     }
 
-    /// Whether a load balancer would move this node's clients to another node during a drain. Aegis
-    /// does not replicate every write, so what they write on that node would be missing here when they
-    /// return.
+    /// Whether a drain would strand writes on another node. That happens if a load balancer moves this
+    /// node's clients there: Aegis does not replicate every write, so some of what they write would be
+    /// missing here when they return.
     pub(super) async fn strands_writes(&self) -> bool {
         !self.link.peers().is_empty() && strands_writes(&self.adapter, &self.readiness).await
     }

@@ -5,8 +5,8 @@
 //! An update splits this into two jobs. `Part::Prepare` does the slow writing while the node still serves,
 //! and `Part::Commit` renames the file just before the database starts.
 //!
-//! The file belongs to the operator, so it is left alone if a package owns it, or if it has changed since
-//! the daemon decided to replace it.
+//! The operator installed the file, so the helper refuses to replace it if a system package owns it, or if
+//! someone has changed it since the daemon decided on the replacement.
 //!
 //! The file's directory may belong to an unprivileged user, who must not be able to redirect root's writes.
 //! The helper therefore follows no symbolic link, and works with the rights of the directory's owner.
@@ -85,7 +85,8 @@ impl Replacement {
     /// Runs this part of the replacement. `Prepare` returns the value for the later `Commit`.
     /// Blocking.
     pub(crate) fn apply(&self) -> Result<Option<Prepared>, Error> {
-        // Ask the package managers once per replacement: a `Commit` after a `Prepare` need not ask again.
+        // Check only once per replacement that no package owns the file. `Commit(Some(_))` follows a
+        // `Prepare` that has already checked.
         if matches!(self.part, Part::Prepare | Part::Commit(None)) {
             check_unpackaged(&self.path)?;
         }
@@ -97,8 +98,8 @@ impl Replacement {
         if handle.read_link()? != parent || self.path.is_symlink() {
             return Err(Error::Link);
         }
-        // The helper of an earlier daemon may still be writing here, so only one helper may hold the
-        // directory.
+        // A helper that an earlier daemon started may still be running. Lock the directory, so that two
+        // helpers never write the same temporary file.
         directory.try_lock().map_err(|_| Error::Busy)?;
         let path = handle.join(self.path.file_name().unwrap_or_default());
         let temporary = temporary_path(&path);
@@ -121,8 +122,8 @@ impl Replacement {
         Ok(prepared)
     }
 
-    /// Does the file operations of `self.part`. Returns `Some` only for a `Prepare` that has written a
-    /// file.
+    /// Does the file operations of `self.part`. Returns the two files' identities if a `Prepare` has
+    /// written the new file, and otherwise `None`.
     fn run_part(
         &self,
         source: &File,
@@ -181,14 +182,15 @@ impl Replacement {
 fn copy_attributes(old: &File, new: &File, path: &Path) -> io::Result<()> {
     let (metadata, user) = (old.metadata()?, rustix::process::geteuid());
     let has = |name| rustix::fs::fgetxattr(old, name, &mut [0; 0][..]).is_ok();
-    // The database may need the file's capabilities or ACL to start. If the file has either, it takes the
-    // strict path below, which fails the replacement if an attribute cannot be kept.
+    // `preserve_attributes` fails if it cannot keep an attribute. Root and the file's owner always use it.
+    // Any other user must use it if the file has capabilities or an ACL, because the database may not start
+    // without those.
     let has_rights = has("security.capability") || has("system.posix_acl_access");
     if user.is_root() || user.as_raw() == metadata.uid() || has_rights {
         preserve_attributes(old, new, path).map_err(io::Error::other)?;
         return Ok(());
     }
-    // Only root can give a file to another user, so keep just the group and the mode.
+    // This user cannot give the new file to the old file's owner, so keep just the group and the mode.
     fchown(new, None, Some(metadata.gid()))?;
     new.set_permissions(Permissions::from_mode(metadata.mode() & 0o777))
 }

@@ -5,9 +5,10 @@
 //! further rolls of it. `RejoinFailed` quarantines nothing, and is used if the cause may be the
 //! network, the other nodes or the daemon's own probes.
 //!
-//! The *work* is the host's current update or rollback. Some databases, such as etcd, form a
-//! replication *group* of their own. A probe of such a *member* has a `replication` field, which shows
-//! whether the member has caught up with its group.
+//! The *work* is the host's current update or rollback, and its *target* is the binary that it starts. Some
+//! databases, such as etcd, run their own replication protocol. Their nodes are *members* of a *group*,
+//! which is separate from the daemons' Raft cluster. Only the probe of a member has a `replication` field,
+//! which shows whether the member has caught up with its group.
 
 use aegis_updates_model::base::duration::Millis;
 use aegis_updates_model::base::failure::Class;
@@ -21,14 +22,14 @@ use super::input::HealthProbe;
 use super::ledger::{Phase, Work};
 use super::part::RejoinPart;
 
-/// How long a step that has timed out still waits for a probe. The leader gives up on the step
-/// `RECONNECT_GRACE` after its timeout, so this is five seconds shorter, which leaves the host time to
-/// report.
+/// How long a step that has timed out still waits for a probe. The leader gives up on a step once
+/// `RECONNECT_GRACE` has passed since the step's timeout. This wait is five seconds shorter, so that the
+/// host has time to report its own result first.
 const LATE_PROBE_WAIT: Millis = Millis(RECONNECT_GRACE.0 - 5_000);
 
-/// Handles a step that has exceeded `timeout` without a recent probe of the new process. The
-/// database's health is then unknown, so the step waits for one more probe, and otherwise fails
-/// without blaming the release. Returns `None` if `probe` is recent.
+/// Handles a step that has exceeded `timeout`. Returns `None` if `probe` is a recent probe of the new
+/// process, in which case the caller judges it. Otherwise the database's health is unknown, so this waits
+/// up to `LATE_PROBE_WAIT` for another probe, and then fails the work without blaming the release.
 pub(super) fn await_recent_probe(
     context: &mut StepContext,
     work: &Work,
@@ -36,8 +37,8 @@ pub(super) fn await_recent_probe(
     probe: &HealthProbe,
     timeout: Millis,
 ) -> Option<Flow> {
-    // A probe of a hung database takes long (`waited_ms`), and the next one will take as long. Allow
-    // for that time, or no probe of such a database would count as recent.
+    // A probe of a hung database is slow, so its result can be old before the next one arrives. Add the
+    // probe's duration (`waited_ms`) to the age limit, or a hung database might never have a recent probe.
     let age_max_ms = HEALTH_AGE_MAX.0.saturating_add(probe.waited_ms);
     if probe.at_ms >= work.since_ms && probe.age_ms(context.now.ms) <= age_max_ms {
         return None;
@@ -136,13 +137,13 @@ pub(super) fn outside_cause(context: &StepContext, probe: &HealthProbe) -> Optio
     }
 }
 
-/// Whether this database may be unhealthy because the other nodes are. `Spread` summarizes their
-/// health, and is `Local` if at most half of them are unhealthy. If more are, the release is not blamed
-/// in three cases:
+/// Whether this database may be unhealthy because the other nodes are. That requires most of the others to
+/// be unhealthy (a `Spread` other than `Local`), and one of these signs that the release is not at fault:
 ///
-/// - One of the unhealthy nodes has not been changed by the plan.
-/// - This member has caught up although it is unhealthy, so its group still replicates.
-/// - This member is being rolled back.
+/// - One of the unhealthy nodes has not been changed by the plan, so the release cannot have broken it.
+/// - This member has caught up. A group that replicates while its health checks fail has raised an alarm
+///   that affects all members.
+/// - This member is being rolled back, and cannot become healthy without the others.
 ///
 /// `is_cluster_wide` covers the first two.
 fn depends_on_unhealthy_nodes(context: &StepContext, probe: &HealthProbe) -> bool {

@@ -1,10 +1,13 @@
-//! The `Staging` step: run the preflight checks, report the binary that a rollback would return to (the
-//! *rollback target*), download and verify the new binary (the *target*), and rehearse it on a copy of
-//! the data if the plan asks for that.
+//! The `Staging` step, which prepares an update while the node still serves. It has three parts:
 //!
-//! `Work` is the ledger's record of the intent that the host is carrying out. Staging does not disrupt
-//! the database, so it needs no permit from the leader. It ends through `revert_and_answer`, which leaves
-//! the node in rotation and reports the result to the cluster.
+//! 1. *Preflight* checks the node, and reports the binary that a rollback would return to (the *rollback
+//!    target*).
+//! 2. *Fetch* downloads and verifies the new binary (the *target*).
+//! 3. *Rehearse* tries the target on a copy of the data, if the plan has data checks.
+//!
+//! `Work` is the ledger's record of the intent that the host is carrying out. Staging does not disrupt the
+//! database, so it needs no permit from the leader. A successful staging ends with `revert_and_answer`,
+//! which leaves the node in rotation and reports the result to the cluster.
 
 use aegis_updates_model::base::digest::Digest;
 use aegis_updates_model::base::duration::Millis;
@@ -82,8 +85,8 @@ fn preflight(
         context.request_probe();
         return Flow::Wait;
     }
-    // The database serves clients but refuses the daemon's probes, so the daemon could not verify it
-    // after a restart either.
+    // The database may be serving clients, but it rejects the daemon's login or TLS settings. The daemon
+    // could not check its health after a restart either, so refuse now.
     if probes::serves_unobserved(context, probe) {
         return refuse(context, probe.describe());
     }
@@ -101,13 +104,14 @@ fn preflight(
     if let Some(detail) = find_outside_change(work, probe, allow_drift) {
         return refuse(context, detail);
     }
-    // A replicated database can report the oldest version that its group accepts. Refuse an older target.
+    // A database with its own replication, such as etcd, can report the oldest version that its members
+    // accept. Refuse a target that is older.
     if let Some(flow) = fallback::refuse_old_version(context, work, Step::Staging, target) {
         return flow;
     }
-    // There must be a binary to roll back to. Prefer the healthy running binary, unless its data has not
-    // been verified since a restart. It may then have lost data, so prefer the last binary known to be
-    // good.
+    // Choose the rollback target. Normally that is the running binary, if it is healthy. But if the data
+    // has not been checked since the last restart, that binary may have lost data, so prefer the last
+    // binary known to be good.
     let (healthy, last_good) = (
         probe.healthy_binary(),
         context.ledger.binaries.last_good.clone(),
@@ -150,9 +154,9 @@ fn find_outside_change(work: &Work, probe: &HealthProbe, allow_drift: bool) -> O
             running.short(),
         ));
     }
-    // Do not restart a database that an operator stopped. A rollback is exempt, because a plan may have
-    // caused the stop. Only rollbacks and restart plans stage without a URL, which identifies a rollback
-    // here.
+    // Do not restart a database that an operator has stopped. A rollback is exempt, because the failed plan
+    // may have caused the stop. A rollback has no download URL. The only other intent without one is a
+    // restart of the current binary (`intent.restart`).
     let is_rollback =
         matches!(work.intent.goal, Goal::Stage { url: None, .. }) && !work.intent.restart;
     if manager.stopped_by_operator && probe.is_down() && !is_rollback {
@@ -179,8 +183,8 @@ fn choose_next_part(
     target: &Binary,
 ) -> Flow {
     let observed = &probe.database;
-    // Two cases need a restart but no download: a restart plan, which keeps the current binary, and a
-    // node that already runs the target but whose data has not been verified.
+    // Two cases need a restart but no download. One is a plan that only restarts the current binary. The
+    // other is a node that runs the target already, but whose data has not been checked since that start.
     let is_unverified_target = probe.serves(target) && data_checks::is_comparison_due(context);
     if work.intent.restart || is_unverified_target {
         context.update_work(|work| work.progress.part = StagingPart::Rehearse.into());
@@ -189,7 +193,8 @@ fn choose_next_part(
     if probe.serves(target) {
         return revert::revert_and_answer(context, IntentResult::AlreadyOnTarget);
     }
-    // The digest matches the target, so the reported version must be what differs.
+    // The node is healthy and has the target's digest, yet `serves` was false above. The binary therefore
+    // reports another version than the plan expects.
     if observed.healthy && observed.digest == Some(target.digest) {
         let detail = format!(
             "the node already runs this binary, but {}",
@@ -201,8 +206,8 @@ fn choose_next_part(
     Flow::Continue
 }
 
-/// Downloads the target or, if there is no URL, checks this host's backup of that binary. Transient
-/// failures are retried up to `staging_retries` times, within the staging timeout.
+/// Downloads the target. A rollback has no URL, and instead checks that this host still has that binary.
+/// Transient failures are retried up to `staging_retries` times, within the staging timeout.
 fn fetch(
     context: &mut StepContext,
     work: &Work,

@@ -1,13 +1,13 @@
-//! The durable, bounded queue of the SQL statements that peers replicated while the database was down.
-//! The *listener*, a helper process, accepts them in place of the database, and *replays* them once it
-//! is back.
+//! The durable, bounded queue of the SQL statements that peers replicated while the database was down. The
+//! *listener*, a helper process, accepts those statements in place of the database. Once the database is
+//! back, the listener *replays* them: it sends them to the database, oldest first.
 //!
-//! The queue has one file per statement. It counts every statement that is not delivered in the
-//! `Report` that the daemon reads. All methods block.
+//! The queue has one file per statement. It also maintains a `Report`, a file from which the daemon learns
+//! how many statements were replayed, and whether any were lost. All methods block.
 //!
 //! Statements have no ID, so the database cannot detect a duplicate. A file is therefore renamed to
-//! `.sending` before it is sent. If it still has that name after a crash, it is reported as in
-//! doubt and never resent.
+//! `.sending` before it is sent. If it still has that name after a crash, its statement is *in doubt*: the
+//! database may or may not have applied it. Such a statement is reported and never resent.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -32,8 +32,9 @@ const BLOCK_BYTES: u64 = 4096;
 const SKIPPED_KEPT: usize = 1000;
 
 pub(crate) struct Queue {
+    /// Locates the files that the listener shares with the daemon, including the queue and the report.
     control: Control,
-    /// Sequence number and size on disk, oldest first.
+    /// Each statement's sequence number and size on disk, oldest first.
     entries: VecDeque<(u64, u64)>,
     next_sequence: u64,
     bytes: u64,
@@ -74,8 +75,9 @@ impl Queue {
                 _ => files::remove_durably(&path)?,
             }
         }
-        // Statements remain if the previous listener was killed. The peers may have reached the
-        // database directly since then, so their newer writes may have overtaken these.
+        // Statements remain if the previous listener was killed. The peers may have written directly to the
+        // database since then, so the remaining statements may be applied after newer ones. Report the
+        // interruption, because the data may then differ from the peers'.
         if queue.length() > 0 {
             queue.report.interrupted = true;
             queue.control.save_report(&queue.report)?;
@@ -95,7 +97,8 @@ impl Queue {
         }
         self.report.dropped += 1;
         if self.control.save_report(&self.report).is_err() {
-            // The disk is probably full. This counts the dropped statement without a free block.
+            // The disk is probably full. `note_refusal` counts the dropped statement by extending a sparse
+            // file, which needs no free space.
             self.control.note_refusal();
         }
         false
@@ -105,8 +108,8 @@ impl Queue {
     /// empty. Call `finish_delivery` with the outcome.
     pub(crate) fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, Error> {
         let Some(&(sequence, _)) = self.entries.front() else {
-            // Save the count of replayed statements. A failure is ignored: every loss is recorded
-            // already, and a full disk must not keep the replay from ending.
+            // The queue is empty, so save the count of replayed statements. A failure is ignored: every
+            // loss is recorded already, and a full disk must not keep the replay from ending.
             if self.report != Report::default() {
                 let _ = self.control.save_report(&self.report);
             }
@@ -118,8 +121,8 @@ impl Queue {
         Ok(Some(statement))
     }
 
-    /// Records the outcome for the oldest statement. It stays queued only if it is safe to send
-    /// again.
+    /// Records the outcome of sending the oldest statement. The statement stays queued only if the database
+    /// did not execute it (`NotApplied`), because only then is it safe to send again.
     pub(crate) fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), Error> {
         let Some(&(sequence, size)) = self.entries.front() else {
             return Ok(());
@@ -140,9 +143,9 @@ impl Queue {
         Ok(())
     }
 
-    /// Gives up the replay. Moves the statements aside for an operator, so that no later plan applies
-    /// them to newer data, and clears `Flag::ACTIVE`, which claims that replicated writes are being
-    /// stored.
+    /// Gives up the replay, and reports it as interrupted. Moves the statements to a directory where an
+    /// operator can find them, so that no later plan applies them to newer data. Also clears
+    /// `Flag::ACTIVE`, which tells the daemon that replicated writes are being stored.
     pub(crate) fn abandon(mut self) -> Result<(), Error> {
         self.report.interrupted = true;
         self.control.save_report(&self.report)?;
@@ -155,7 +158,8 @@ impl Queue {
         self.entries.len()
     }
 
-    /// Records that new writes are let past the stored ones, because the replay cannot catch up.
+    /// Reports that statements may be applied out of order. The listener calls this if the replay cannot
+    /// catch up with the peers, and it then sends their new statements directly to the database.
     pub(crate) fn note_reordering(&mut self) -> Result<(), Error> {
         self.report.reordered = true;
         self.control.save_report(&self.report)
@@ -168,9 +172,9 @@ impl Queue {
         self.next_sequence = sequence + 1;
     }
 
-    /// Counts a rejected or in-doubt statement, and moves it to the `skipped` directory, whose oldest
-    /// files are deleted beyond `SKIPPED_KEPT`. The report is saved first, so that a crash cannot leave
-    /// the statement uncounted.
+    /// Counts a statement that the database has rejected or that is in doubt, and moves it to the `skipped`
+    /// directory. Only the newest `SKIPPED_KEPT` files there are kept. The report is saved first, so that a
+    /// crash cannot leave the statement uncounted.
     fn skip(&mut self, sequence: u64, delivery: Delivery) -> Result<(), Error> {
         let (count, label) = match delivery {
             Delivery::Rejected => (&mut self.report.rejected, "rejected"),

@@ -1,8 +1,8 @@
-//! The stored record of the settings with which the newest plan starts the database.
+//! Defines `Staged`, the stored record of the settings with which the newest plan starts the database.
 //!
 //! An *edit* is a change that an operator has made to the database's arguments or variables, and
-//! that the running process does not have yet. A plan *stages* it before the restart: it records
-//! the edit and how to undo it, so that a rollback also works after a restart of the daemon.
+//! that the running process does not have yet. A plan *stages* the edit before the restart: the host stores
+//! the edit and its reverse, so that a rollback also works after a restart of the daemon.
 //!
 //! Under PM2, the settings are in an *ecosystem file*, the script that declares PM2's applications. The
 //! host finds an edit by comparing that file with a stored earlier version, the *baseline*.
@@ -23,7 +23,7 @@ pub(crate) struct Staged {
     pub(super) allows_drift: bool,
     /// The plan has restarted the database, so a further attempt is a retry.
     pub(super) was_tried: bool,
-    /// The edit, its description, and the settings to which it applies.
+    /// The edit, its description for the operator, and the settings before the edit.
     pub(super) next: NextStart,
     /// Whether the edit is still to be applied, is applied, or is being undone.
     pub(super) phase: EditPhase,
@@ -32,9 +32,10 @@ pub(crate) struct Staged {
 }
 
 impl Staged {
-    /// Stages the edit in `next`. `replaced` is the previous record, possibly of an earlier plan. If that
-    /// record is still `Applied`, the database was restarted with its edit and never served afterwards,
-    /// so the new record takes over the duty to undo that edit.
+    /// Stages the edit in `next`. `replaced` is the previous record, possibly of an earlier plan.
+    ///
+    /// An edit leaves the `Applied` phase when the database serves clients or is rolled back. If `replaced`
+    /// is still in that phase, neither has happened, so the new record must be able to undo that edit too.
     pub(super) fn new(
         plan: PlanId,
         allows_drift: bool,
@@ -64,7 +65,7 @@ impl Staged {
     fn inherit_undo(&mut self, attempt: &Self) {
         self.phase = attempt.phase.clone();
         self.undo = self.undo.clone().followed_by(attempt.undo.clone());
-        // The rollback must also return to the baseline from before that attempt.
+        // Under PM2, a rollback also restores the baseline. Use the one from before the failed attempt.
         if let Source::Ecosystem {
             earlier: baseline, ..
         } = &mut self.next.source
@@ -74,8 +75,8 @@ impl Staged {
             } = &attempt.next.source
         {
             baseline.clone_from(baseline_before_attempt);
-            // PM2 already has that attempt's edit, so a retry finds no difference to describe. Keep the
-            // earlier description, so that messages still tell the operator which settings changed.
+            // The failed attempt has already given PM2 its edit, so a retry may find no difference to
+            // describe. Keep the earlier description, so that messages still name the changed settings.
             if self.next.description.is_none() {
                 self.next.description = attempt.next.description.clone();
             }

@@ -4,13 +4,14 @@
 //! The *listener* process runs for the whole drain. While the database's port is closed, the listener
 //! stores the writes that peers replicate, and it replays them once the database is healthy.
 //!
-//! Meanwhile the daemon *watches* the node, and keeps its observations in a *record* (`RecordGuard`). If
-//! the database was down while no listener ran, as in a reboot, the daemon opens a *review*, which
-//! decides whether the node has missed writes. The review can compare digests of the peers' SQL data from
-//! before and after the outage.
+//! Meanwhile the daemon *watches* the node: it tracks whether the database and the listener are running,
+//! and stores that in a *record* (`RecordGuard`). If both were down, as in a reboot, the daemon opens a
+//! *review*, which decides whether the node has missed writes. For that, the review can compare *digests*
+//! (hashes) of the peers' SQL data from before and after the outage.
 //!
-//! Unlike a plan's restart, a drain can end while its database is down. Nothing would notice the writes
-//! that the node misses from then on, so the daemon reports a possible loss when it stops watching.
+//! A drain can end while its database is still down. The listener then keeps running for `START_GRACE`. If
+//! the database is not back by then, the daemon stops watching and reports a possible loss, because nothing
+//! would notice the writes that the node misses afterwards.
 
 use std::time::Duration;
 
@@ -41,12 +42,13 @@ impl Standby {
         let digests = self.read_digests_for_drain().await;
         let mut record = self.lock_record().await?;
         record.observe().await;
-        // The digests can serve as a reference only if the node has all of the peers' writes now.
+        // A review looks for changes on the peers since these digests were taken, so it would overlook a
+        // write that the node lacks already. Store them only if no outage or review is in progress.
         if record.review.is_none() && record.is_up_to_date() {
             record.peer_digests.0.extend(digests.0);
         }
-        // The listener recognizes a peer by its source address. Tell the operator about each peer for
-        // which that address could not be measured.
+        // The firewall rules divert a peer to the listener by the address from which it connects. Warn the
+        // operator about each peer whose address is unknown, because its writes may be missed.
         record.note(self.unmeasured_peers().into_iter().map(Note::Unmeasured));
         record.save().await.map(|()| true)
     }
@@ -60,16 +62,18 @@ impl Standby {
         timeout: Duration,
     ) -> Result<(), DataError> {
         let mut record = self.lock_record().await?;
+        // `coverage` holds the listener's settings, and is set only while the daemon watches the node.
         let Some(coverage) = record.coverage.clone().filter(|_| record.is_drain) else {
             return Ok(());
         };
-        // The listener cannot replay to the new port. Note that the node may have missed writes.
+        // If the operator has changed the database's port during the drain, the listener cannot replay to
+        // it. Do not wait, and note that the node may have missed writes.
         if record.has_moved() {
             record.note([Note::Down]);
             return Ok(());
         }
-        // Unlock the record during the wait. The daemon's periodic task needs it to renew the listener's
-        // lease, without which the listener would exit.
+        // Unlock the record during the wait. The listener exits unless the daemon's periodic task keeps
+        // renewing its lease, and that task needs the lock.
         drop(record);
         await_listener(
             &self.site,
@@ -79,7 +83,8 @@ impl Standby {
         )
         .await?;
         self.lock_record().await?.collect_report().await?;
-        // A timeout is no error, because the node's status shows an open review as a pending loss.
+        // A timeout is not an error, because the node's status warns of a possible loss for as long as the
+        // review stays open.
         let verdict = tokio::time::timeout(timeout, self.verdict()).await;
         verdict.unwrap_or(Ok(()))
     }
@@ -98,8 +103,9 @@ impl RecordGuard<'_> {
         self.is_drain && self.outage_detector.is_down() && !self.has_moved()
     }
 
-    /// Whether the listener must keep running until the operator starts the database, even if the drain
-    /// has ended. A drain is a kind of plan, so `plan_seen_at` is when the drain was last seen active.
+    /// Whether the listener must keep waiting for the operator to start the database. It waits during the
+    /// drain, and for `START_GRACE` afterwards. A drain runs as a plan, so `plan_seen_at` is when the drain
+    /// was last seen active.
     pub(super) fn awaits_start(&self) -> bool {
         let seen_at = self.cache.plan_seen_at;
         self.is_left_down() && seen_at.is_some_and(|at| at.elapsed() < START_GRACE)

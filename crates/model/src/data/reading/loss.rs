@@ -21,7 +21,8 @@ pub struct Loss {
     pub amount: Amount,
 }
 
-/// How much of the model is lost. "The binary" is the one that a restart or a rollback starts.
+/// How much of the model is lost. In the variants, "the binary" is the database binary that the restart or
+/// the rollback starts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Amount {
     /// `missing` of the model's `total` records are lost. `items` are the tables or collections that
@@ -30,7 +31,7 @@ pub enum Amount {
         missing: u64,
         total: u64,
         items: Vec<String>,
-        /// The running process holds these records, and its files do not.
+        /// The records exist only in the running process's memory, and not in its files.
         #[serde(default)]
         is_unsaved: bool,
     },
@@ -42,8 +43,8 @@ pub enum Amount {
     /// The binary returns IDs or values from these tables or collections that differ from the original
     /// ones.
     Values(Vec<String>),
-    /// Whatever changed since the update, because a rollback restores the copy from before it.
-    /// `now` and `copy` are the record counts of the live data and of that copy, if known.
+    /// A rollback restores the copy from before the update, so whatever changed since is lost. `now` and
+    /// `copy` are the record counts of the live data and of that copy, if known.
     Changes {
         now: Option<u64>,
         copy: Option<u64>,
@@ -52,9 +53,9 @@ pub enum Amount {
         #[serde(default)]
         unread: Vec<String>,
     },
-    /// Whatever changed after this copy was made, because an operator has chosen to restore it.
+    /// An operator has chosen to restore this copy, so whatever changed after it was made is lost.
     ChangesSince(CopyId),
-    /// The records that the process has failed to write to its files.
+    /// The database has failed to write its latest records to its files, so they are lost when it stops.
     Unsaved,
     /// The model may have records, but they could not be counted, so a loss cannot be ruled out.
     Uncounted,
@@ -70,7 +71,7 @@ impl Loss {
         Self { model, amount }
     }
 
-    /// Returns the same loss for each of the models.
+    /// Returns one loss of `amount` for each of the models.
     pub fn of_each(models: &BTreeSet<String>, amount: &Amount) -> Vec<Self> {
         let loss = |model: &String| Self::new(model, amount.clone());
         models.iter().map(loss).collect()
@@ -81,8 +82,8 @@ impl Loss {
         (!files.is_empty()).then(|| Self::new(model, Amount::Files(files)))
     }
 
-    /// Whether this is an `Amount::Records` loss, and the predicate `explains(model, item)` holds for
-    /// every item that shrank. For example, a caller can ask whether all of those items have records
+    /// Whether this is an `Amount::Records` loss, and `explains(model, item)` is true for every item that
+    /// shrank. A caller uses this to rule out a real loss, for example if all of those items have records
     /// that expire.
     pub fn all_items(&self, explains: impl Fn(&str, &str) -> bool) -> bool {
         matches!(&self.amount, Amount::Records { items, .. }
@@ -107,8 +108,7 @@ impl Loss {
     }
 }
 
-/// Merges two lists of losses. A loss of `second` is appended to `first` only if its model is not
-/// listed yet.
+/// Merges two lists of losses. If both lists have a loss for a model, only the one in `first` is kept.
 pub fn merge(mut first: Vec<Loss>, second: Vec<Loss>) -> Vec<Loss> {
     for loss in second {
         if !first.iter().any(|existing| existing.model == loss.model) {
@@ -136,7 +136,8 @@ impl fmt::Display for Loss {
                     0 => write!(f, "{model}: empty tables")?,
                     _ => write!(f, "{model}: {missing} of {total}")?,
                 }
-                // A model without tables has one item of its own name, which is not worth repeating.
+                // A model without tables has a single item, named after the model. Do not print that name
+                // twice.
                 if items.iter().any(|item| item != model) {
                     write!(f, " ({})", format_names(items))?;
                 }

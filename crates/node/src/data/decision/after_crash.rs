@@ -1,21 +1,24 @@
 //! Decides whether a database has lost data in an exit outside a planned restart, such as a crash.
 //!
-//! A *run* is one process of the database. A *reading* is a count of the records of each *model* (a kind
-//! of data, such as `sql`). `judge` compares the last reading of the run that exited with a reading of
-//! the next run. Clients may have deleted records between the two, so a lower count alone proves no loss:
+//! A *run* is one process of the database. A *reading* is a count of the records of each *model* (a kind of
+//! data, such as `sql`). `judge` compares the last reading of the *old run*, which exited, with a reading
+//! of the *next run*. Clients may have deleted records between the two, so a lower count alone proves no
+//! loss. For each model, the first matching row applies:
 //!
 //! | In the next run, the model | Result |
 //! |---|---|
 //! | Has a file that the database does not read | A loss |
-//! | Is empty, and the run that exited left a valid file without records | No loss: clients emptied it |
-//! | Is empty, and no run has written its file since the last reading | A possible loss |
-//! | Is empty in any other case, after a crash | A possible loss |
-//! | Is empty in any other case, after a clean stop | A possible loss only if the binary has changed, or another model is empty too |
+//! | Is empty, and the old run left a valid file without records | No loss: clients emptied it |
+//! | Is empty, and neither run has written its file since the last reading | A possible loss |
+//! | Is empty after a crash | A possible loss |
+//! | Is empty after a clean stop | A possible loss if the binary was replaced, or another model is empty too |
 //! | Has fewer records | No loss |
 //!
-//! After a crash, a lower count that is no loss is still reported to the operator, as `FewerAfterCrash`.
-//! A model with a *torn* file, one that the exit left empty or cut off, is skipped here, because the host
-//! reports that file as soon as it finds it.
+//! A loss and a possible loss are both reported as `Finding::Lost`. After a crash, any other lower count is
+//! reported as a note, `FewerAfterCrash`.
+//!
+//! An exit during a save can leave a file *torn*: cut off, or without any bytes. The host reports such a
+//! file as soon as it finds it, so `judge` skips that file's model.
 
 use std::collections::BTreeSet;
 
@@ -24,12 +27,13 @@ use aegis_updates_model::data::{
 };
 use aegis_updates_model::plans::data_policy::SQL;
 
-/// What is known about a run that has exited.
+/// What is known about the old run and its exit.
 pub(crate) struct Exit<'a> {
     /// The run's last reading.
     pub held: &'a Reading,
-    /// The models whose files the run left torn, valid (`written`) or large enough to hold records
-    /// (`filled`), and those whose files the next run has replaced (`rewritten`).
+    /// The models, grouped by what has happened to their files since that reading. The old run left a
+    /// `torn` file, or a valid one (`written`). A valid file is also `filled` if it is large enough to hold
+    /// records. A file is `rewritten` if the next run has replaced it.
     pub files: &'a ExitFiles,
     /// The run crashed or was killed. Otherwise an operator or a reboot stopped it.
     pub is_crash: bool,
@@ -44,11 +48,12 @@ pub(crate) struct Exit<'a> {
 pub(crate) fn judge(exit: &Exit<'_>, actual: &Reading) -> Vec<Finding> {
     let unreadable = models_of(&exit.held.unread_by(actual));
     let mut models = Vec::from_iter(exit.held.models.keys());
-    // Skip the torn models, and those that the next run has no count for: their content is unknown, not
-    // empty.
+    // Skip the models with a torn file. Also skip those that the next run has no count for, because their
+    // content is unknown and must not be taken for empty.
     models.retain(|model| actual.items(model).is_some() && !exit.files.torn.contains(*model));
-    // A binary that was installed outside a plan may skip files without destroying them. That is no loss
-    // yet, and `records::replacement` tracks those files.
+    // If someone has installed another binary outside a plan, that binary may ignore files that it cannot
+    // read. Those files are still intact, so they are not reported here. `records::replacement` tracks
+    // them.
     models.retain(|model| !(exit.is_binary_replaced && unreadable.contains(*model)));
     let emptied = models.iter().filter(|it| exit.is_emptied(it, actual));
     // Clients can empty one model, as a worker empties its queue. Several empty models at once suggest
@@ -74,14 +79,14 @@ pub(crate) fn judge(exit: &Exit<'_>, actual: &Reading) -> Vec<Finding> {
 }
 
 impl Exit<'_> {
-    /// Whether all records of the model, or a whole SQL database, are gone, and expiry cannot explain
-    /// that.
+    /// Whether the model has lost all its records, or the `sql` model has lost one of its named databases.
+    /// Returns false if the missing records may simply have expired.
     fn is_emptied(&self, model: &str, actual: &Reading) -> bool {
         let Some(loss) = self.held.loss(model, actual) else {
             return false;
         };
         let is_model_empty = self.held.has_records(model) && !actual.has_records(model);
-        // Each SQL database has its own file.
+        // Each named SQL database has its own file, so one can be lost while the others remain.
         let is_database_gone =
             model == SQL && !sql_databases(self.held).is_subset(&sql_databases(actual));
         let may_have_expired = loss.all_items(|model, item| self.held.may_expire(model, item));
@@ -97,9 +102,10 @@ impl Exit<'_> {
         are_several_empty: bool,
     ) -> Option<LossCause> {
         let files = self.files;
-        // An SQL file with table definitions counts as `filled` even without rows, so its size proves
-        // nothing. If the next run has tables, it has loaded that file, and the file therefore had no
-        // rows.
+        // Decide whether the old run saved the model without records. The file's size (`filled`) normally
+        // shows that, but an SQL file is also large if it holds only table definitions. If the next run has
+        // tables, it has loaded the file, so the missing rows were already absent when the old run saved
+        // it.
         let has_tables = model == SQL && !sql_databases(actual).is_empty();
         let was_left_empty =
             files.written.contains(model) && (has_tables || !files.filled.contains(model));
@@ -107,12 +113,13 @@ impl Exit<'_> {
         if was_left_empty {
             None
         } else if !has_changed {
-            // Neither run has written the file, so no deletion by a client explains the empty model.
+            // A deletion by a client would have been saved to the file, but neither run has written it.
             Some(LossCause::Unexplained)
         } else if self.is_crash {
             // The crash may have damaged the file before the next run replaced it.
             Some(LossCause::Overwritten)
         } else {
+            // A clean stop damages no file, so suspect a loss only if there is another sign of trouble.
             (self.is_binary_replaced || are_several_empty).then_some(LossCause::Unexplained)
         }
     }

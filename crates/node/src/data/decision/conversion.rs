@@ -1,5 +1,5 @@
-//! Decides whether a *model* (a kind of data) that an older binary cannot read can be converted for it.
-//! A rollback or a downgrade then keeps the model, instead of losing it or its latest changes.
+//! Decides whether a *model* (a kind of data) can be converted for an older binary that cannot read its
+//! files. A rollback or a downgrade then keeps the model, instead of losing it or its latest changes.
 //!
 //! 1. The *writer*, the binary that wrote the files, exports the model in a form that every version
 //!    reads. The export is stored as a copy of the data that holds only this model.
@@ -26,8 +26,8 @@ use crate::data::evidence::{Facts, Question, Situation, Stop};
 pub(super) struct Conversions {
     /// The restore that installs each converted model.
     pub proven: BTreeMap<String, Restore>,
-    /// The models whose export was interrupted, and which another attempt may therefore convert. A
-    /// model whose loss the operator has accepted is left out.
+    /// The models whose export was interrupted, so that a retry may still convert them. A model is left out
+    /// if the operator has accepted its loss.
     pub interrupted: Vec<(String, DataError)>,
 }
 
@@ -49,8 +49,8 @@ impl Conversions {
         Ok(conversions)
     }
 
-    /// Returns the losses that no conversion prevents. A conversion also keeps the records that are not
-    /// saved yet, because a running database is exported directly.
+    /// Removes the losses of the converted models from `losses`. That includes a loss of records that are
+    /// not yet saved to files, because the export of a running database reads them from the process.
     pub(crate) fn remaining(&self, mut losses: Vec<Loss>) -> Vec<Loss> {
         losses.retain(|loss| !self.proven.contains_key(&loss.model));
         losses
@@ -63,6 +63,7 @@ pub(super) enum Outcome {
     Proven(Box<Restore>),
     /// The export did not finish. Another attempt may succeed.
     Interrupted(DataError),
+    /// The model has no export format, or its export failed, was incomplete or was not read correctly.
     Impossible,
 }
 
@@ -88,9 +89,9 @@ pub(super) fn ask_to_convert(facts: &Facts, model: &str) -> Result<Outcome, Stop
 fn ask_for_proof(facts: &Facts, model: &str, export: &Converted) -> Result<Outcome, Stop> {
     let mut trial = Trial::new(&Files::Copy(export.copy.clone()), &[facts.task.target]);
     trial.digests.insert(model.to_owned());
-    // Without a live database, the writer was started on a scratch copy for the export, and a start may
-    // change records. The writer therefore runs again in this trial, after the target, and must read
-    // exactly what it exported.
+    // If no live database could be counted, the host made the export by starting the writer on a scratch
+    // copy. A start can itself change records, so that export may not match the files. To detect such
+    // changes, start the writer again after the target, and require it to read exactly what it exported.
     let is_from_live = facts.counted().is_some();
     if !is_from_live {
         trial.binaries.push(facts.writer);
@@ -106,13 +107,13 @@ fn ask_for_proof(facts: &Facts, model: &str, export: &Converted) -> Result<Outco
     Ok(Outcome::Proven(Box::new(restore)))
 }
 
-/// Whether the writer has exported all that the node should hold. A conversion would otherwise make
-/// the writer's own loss permanent.
+/// Whether the export contains all that the node should hold. The export replaces the model's files, so any
+/// record that the writer has failed to read from them would be lost for good.
 fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, Stop> {
-    // `Exposed` means that the writer has not passed the data checks since its start, and that clients
-    // may have written to it. Its export must then reach the last verified counts. It is also rejected
-    // if this attempt of the restart (`missing`) or an earlier one (`suspect`) lost records of the
-    // model, because new records could hide that loss.
+    // In the `Exposed` situation, the writer may have served clients without passing the data checks, so a
+    // loss of records could be undetected. Its export must then have at least the counts of the last
+    // verified reading. Even that proves nothing if the model is known to have lost records in this attempt
+    // at the restart (`missing`) or an earlier one (`suspect`), because new records can make up the count.
     if let Situation::Exposed { missing, suspect } = &facts.situation {
         let was_lacking = missing.iter().any(|loss| loss.model == model) || suspect.contains(model);
         let verified = facts.earlier.as_ref();
@@ -129,12 +130,13 @@ fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> Result<bool, S
     reads_all_files(facts, model, facts.counted().unwrap_or(exported))
 }
 
-/// Whether the `writer` reading has records from every file of the model. A file is exempt if the
-/// target cannot read it in the copy from before the update either. The conversion leaves such files as
-/// they are.
+/// Whether the writer has read every file of the model, according to its reading `writer`.
+///
+/// An unread file is tolerated if the target cannot read it either in the copy from before the update. The
+/// update did not make such a file unreadable, and the conversion leaves it as it is.
 fn reads_all_files(facts: &Facts, model: &str, writer: &Reading) -> Result<bool, Stop> {
-    // The second argument is a reading whose unread files are exempt. Try without exemptions first,
-    // because finding them needs a trial.
+    // `Reading::reads_all_files` tolerates the files that are also unread in its second argument. Try an
+    // empty reading first, which tolerates none, because the target's reading costs a trial.
     if writer.reads_all_files(model, &Reading::default()) {
         return Ok(true);
     }

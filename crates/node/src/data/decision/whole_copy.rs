@@ -20,24 +20,25 @@ use crate::data::evidence::{Facts, Live, Stop};
 /// Proposes to restore `copy`, with a loss for each model that may have changed since.
 pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     let mut models = facts.ask_what_changed_since(copy)?;
-    // The database may change more files as it stops, so count those models as changed too. An automatic
-    // rollback (`recovery`) skips this, because it is decided again after the stop, when the real changes
-    // are known.
+    // The database may save more changes as it stops, so treat the models that it may save as changed too.
+    // An automatic rollback (`recovery`) cannot accept a loss, so that guess would block it. It relies on
+    // the second decision, which is made after the stop, when the real changes are known.
     if !facts.task.policy.recovery {
         models.extend(saved_at_stop(facts));
     }
-    // Only files were compared, so each loss names a model without a number of records.
+    // The changes were found by comparing files, so the losses have no record counts.
     let losses = uncounted_changes(&models);
     let start = Start::on_whole_copy(copy);
     Ok(Proposal { losses, start })
 }
 
-/// Returns the models whose files the running process may still change when it stops. The operator's
-/// consent must cover them before the drain. Otherwise the rollback could be refused later, when the
-/// database is already down.
+/// Returns the models whose files the running process may still change when it stops. The operator must
+/// accept their loss before the drain. Otherwise the rollback could be refused later, when the database is
+/// already down.
 fn saved_at_stop(facts: &Facts) -> BTreeSet<String> {
-    // Start with the models whose files are known (`restorable`). The name `OTHER_FILES`, added below,
-    // covers all remaining files, and also covers the models in `in_other_files`.
+    // `restorable` holds the models whose files the host can identify. All other files are accepted under
+    // one name, `OTHER_FILES`, which is added below. That name also covers the models in `in_other_files`,
+    // so they need not be listed.
     let mut models = &facts.layout.restorable - &facts.layout.in_other_files;
     match &facts.live {
         // A stopped database saves nothing more, and an empty model has nothing to save. Without a count,

@@ -2,8 +2,8 @@
 //! starts. `procedure` gathers these facts from the host. Nothing here decides or changes anything.
 //!
 //! - The *target* is the binary to start.
-//! - A *model* is a kind of data, such as `sql`. Some models, such as the secrets, exist only in the
-//!   process's memory.
+//! - A *model* is a kind of data, such as `sql`. An *in-memory model*, such as the secrets, exists only in
+//!   the process's memory.
 //! - A *reading* holds the record counts that one binary reported.
 //! - A *trial* runs binaries on a scratch copy of the data. The *rehearsal* is the decision, with its
 //!   trials, that is made while the node still serves.
@@ -34,14 +34,15 @@ pub(crate) struct Facts {
     pub live: Live,
     /// The newest reading of verified data. Clients may have changed anything since.
     pub earlier: Option<Reading>,
-    /// The data that would be lost although the host exports the models in memory and imports them into
-    /// the next process. `None` if there is no export.
+    /// The host keeps the in-memory models by exporting them before the stop, and importing them into the
+    /// next process. This lists the records that the export leaves out. `None` if there is no export.
     pub left_by_export: Option<Vec<Loss>>,
     /// During the drain, a load balancer would move clients to a node that lacks their data.
     pub moves_clients: bool,
     /// The copies of the data directory that the host keeps.
     pub copies: Vec<CopyInfo>,
-    /// What earlier trials and starts showed about the files that belong to no known model.
+    /// What earlier trials and starts showed about the files that belong to no known model, such as which
+    /// of them a change of binary does not endanger.
     pub file_history: History,
     /// The results of the expensive operations, such as trials, that the decision has requested.
     pub answers: Answers,
@@ -55,11 +56,11 @@ pub(crate) enum Stage {
     /// The node is out of rotation. The fields hold the results of the rehearsal, and are `None` unless
     /// this target was rehearsed.
     Drained {
-        /// The models that normally exist only in memory, but whose records the target still had after
-        /// its start in a trial.
+        /// The in-memory models whose records the target still had after its start in a trial. The restart
+        /// is not expected to lose them.
         survivors: Option<BTreeSet<String>>,
-        /// For a rollback, the target's record counts for the models that it could read completely.
-        /// These models need no second trial.
+        /// For a rollback, the target's record counts for the models that it read completely in the
+        /// rehearsal. These models need no second trial.
         readable: Option<Box<Reading>>,
     },
 }
@@ -72,7 +73,7 @@ pub(crate) enum Live {
     /// The process runs, but its count failed.
     Uncounted {
         why: DataError,
-        /// The models in memory that may hold records.
+        /// The in-memory models that may hold records.
         in_use: BTreeSet<String>,
     },
     /// No process runs, or the decision is about a copy instead of the live files (see `Facts::files`).
@@ -89,11 +90,12 @@ pub(crate) struct Answers {
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
     /// Listings of the files that belong to no known model, in the live directory or in a copy.
     pub other_files: BTreeMap<Files, OtherFiles>,
-    /// For each model, the result of exporting it in a format that every version reads.
+    /// For each model, the result of converting it into a format that an older binary can read.
     pub conversions: BTreeMap<String, Result<Converted, DataError>>,
     /// A second count of the running database, which shows what clients are changing.
     pub recount: Option<Result<Reading, DataError>>,
-    /// Further counts of the running database, each taken after another of its periodic saves.
+    /// Counts of the running database that were each taken after one of its periodic saves. The decision
+    /// asks for them if the files seem to lack records, which may just not have been saved yet.
     pub after_save: Vec<Result<Reading, DataError>>,
 }
 
@@ -108,9 +110,11 @@ impl Live {
 }
 
 impl Facts {
-    /// Returns the files that the decision is about. These are the live files, unless an unverified
-    /// binary has run on them while clients were shut out. That binary may have damaged them, so the
-    /// decision then uses the copy from before its start, which holds every acknowledged write.
+    /// Returns the files that the decision is about, normally the live ones.
+    ///
+    /// If an unverified binary has run while clients were shut out (`Fenced`), it may have damaged the live
+    /// files. This then returns the copy from before that binary's start. No client has written since, so
+    /// the copy is complete.
     pub(crate) fn files(&self) -> Files {
         match &self.situation {
             Situation::Fenced { copy, .. } => Files::Copy(copy.clone()),
@@ -118,8 +122,8 @@ impl Facts {
         }
     }
 
-    /// Whether `--accept-loss` covers this model. The option may name the model itself, or name
-    /// `other-files`, which covers the models in `Layout::in_other_files`.
+    /// Whether the operator has accepted the loss of this model with `--accept-loss`. The option may name
+    /// the model itself, or name `other-files`, which covers the models in `Layout::in_other_files`.
     pub(crate) fn consent_covers(&self, model: &str) -> bool {
         let accepted = self.task.policy.accepted(&self.layout.in_other_files);
         accepted.contains(model)
@@ -134,7 +138,8 @@ impl Facts {
         self.stage == Stage::Rehearsal
     }
 
-    /// Returns the models in memory that the target kept in an earlier rehearsal.
+    /// Returns the in-memory models whose records the target kept in the rehearsal. Returns `None` during
+    /// the rehearsal, or if there was none.
     pub(crate) const fn survivors(&self) -> Option<&BTreeSet<String>> {
         match &self.stage {
             Stage::Drained { survivors, .. } => survivors.as_ref(),
@@ -150,7 +155,7 @@ impl Facts {
         }
     }
 
-    /// Returns the newest copy of this kind whose files the target wrote.
+    /// Returns the newest copy of this kind that was made of files written by the target binary.
     pub(crate) fn targets_copy(&self, kind: CopyKind) -> Option<&CopyId> {
         newest(&self.copies, kind, self.task.target)
     }

@@ -3,11 +3,13 @@
 //! Aegis rewrites its files in place, and starts healthy on a file that a crash has emptied. To detect
 //! such a loss, the host *follows* each run:
 //!
-//! 1. While the run lives, the host stores its latest reading in a `CrashWatch`.
+//! 1. While the run lives, the host stores its latest reading in a `CrashWatch`, called the *watch*.
 //! 2. When the run exits, the host looks for torn files at once, because the next run overwrites them.
 //! 3. The host counts the next run, compares the two readings, and follows that run from then on.
 //!
+//! The host also follows a run that a plan has started, both during the rest of that plan and afterwards.
 //! Nothing here restores a file, because clients may have written since the last copy was made.
+//! `self.records` is the stored state of the data checks.
 //!
 //! | Term | Meaning |
 //! |---|---|
@@ -31,8 +33,8 @@ use crate::data::records::{CrashWatch, Restart, RunReading};
 
 /// The steps that run between planned restarts.
 impl<H: DataHost> Step<'_, H> {
-    /// Starts to follow the running process, unless the host already has a watch or knows no data
-    /// directory. The first reading is empty, because finding torn files needs no count.
+    /// Starts to follow the running process, unless a watch exists already or the host knows no data
+    /// directory. The watch starts with an empty reading, which is enough to find torn files after a crash.
     pub(super) async fn begin_following(&mut self) -> Result<(), DataError> {
         let unix_ms = self.host.unix_ms();
         let running = self.observe_run().await?;
@@ -53,8 +55,8 @@ impl<H: DataHost> Step<'_, H> {
         let unix_ms = self.host.unix_ms();
         self.host.observe_process().await?;
         let counted = self.host.count(Sampling::Once).await?;
-        // Check the run after the count. If it has crashed meanwhile, the count may be of the next run,
-        // and storing that would hide what the crash has lost.
+        // Identify the run only after the count. If the followed run has crashed meanwhile, the count may
+        // come from the next run, and storing it would hide what the crash has lost.
         if let Some((run, binary)) = self.observe_run().await?
             && self.is_following(run)
         {
@@ -64,7 +66,8 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// Records the exit of the followed run, and checks its files. Returns the next run, if there is one.
+    /// If the followed run has exited, records that exit and looks for torn files. Returns the run that is
+    /// alive now and its binary, if there is one.
     pub(super) async fn inspect_exit(&mut self) -> Result<Option<(Run, Digest)>, DataError> {
         let unix_ms = self.host.unix_ms();
         let successor = self.observe_run().await?;
@@ -86,14 +89,15 @@ impl<H: DataHost> Step<'_, H> {
         let Some((run, binary)) = successor.filter(|_| is_due) else {
             return Ok(());
         };
-        // Outside a plan, the comparison depends on whether the exit was a crash, so wait until the
-        // host knows.
+        // After the plan has ended, a crash is judged more strictly than an operator's stop. Wait until the
+        // host knows which of the two it was.
         if has_plan_ended && self.host.has_crashed().is_none() {
             return Ok(());
         }
         let counted = match self.host.count(Sampling::Once).await {
             Ok(counted) => counted,
-            // During a plan, retry after any error. After the plan, retry only a temporary error.
+            // Leave the comparison due, so that it is retried. While a plan is active, any error is
+            // retried. After the plan has ended, only a temporary error is.
             Err(_) if is_plan_open => return Ok(()),
             Err(why) if has_plan_ended && why.is_interruption() => return Ok(()),
             // Otherwise give up: report that nothing was compared, and follow the run with an empty
@@ -110,9 +114,9 @@ impl<H: DataHost> Step<'_, H> {
         self.store().await
     }
 
-    /// Records that the plan that restarted the node has ended, and deletes the watch's copy if it was
-    /// kept only in case of a crash during that plan. Without `keeps_following`, it also ends the
-    /// watch.
+    /// Records the end of the plan that restarted the node. If no rollback can use the watch's copy, it was
+    /// kept only to recover from a crash during that plan. This deletes such a copy, provided that there
+    /// was no crash and no loss. Unless `keeps_following` is set, this also ends the watch.
     ///
     /// Does nothing while a comparison is due, because that comparison may find a loss that needs the
     /// copy.
@@ -144,8 +148,8 @@ impl<H: DataHost> Step<'_, H> {
         followed.is_some_and(|it| it.is_same_as(run))
     }
 
-    /// Builds the reading to store for `run`. It omits the models that exist only in memory, because
-    /// the export of the secrets tracks their loss separately.
+    /// Builds the reading to store for `run`. It omits the models that exist only in memory, such as the
+    /// secrets, because the host tracks their loss separately.
     fn run_reading(&self, run: Run, binary: Digest, counted: &Reading, unix_ms: u64) -> RunReading {
         let in_memory = self.host.layout().in_memory;
         RunReading {
@@ -159,16 +163,17 @@ impl<H: DataHost> Step<'_, H> {
 
 /// The checks that a planned restart also uses.
 impl<H: DataHost> Step<'_, H> {
-    /// If the followed run has exited unexpectedly, records that exit and looks for torn files. The
-    /// caller must read the clock into `unix_ms`, and then call `observe_process`.
+    /// If the followed run has exited unexpectedly, records that exit and looks for torn files. Before this
+    /// call, the caller must read the clock into `unix_ms` and then call `observe_process`, which refreshes
+    /// the host's view of the process.
     pub(super) async fn notice_crash(&mut self, unix_ms: u64) {
         let Some(watch) = self.records.crash_watch() else {
             return;
         };
         let running = self.host.run();
         let is_alive = running.is_some_and(|run| self.is_following(run));
-        // A planned restart has its own checks: `check_save` for its stop, and the comparison of the
-        // record counts for its start.
+        // Ignore the exits within a planned restart, which has its own checks: `check_save` after its stop,
+        // and the comparison of the record counts after its start.
         let is_planned_stop = running.is_none() && self.records.restart().is_some();
         if is_alive || is_planned_stop || self.records.has_started() {
             return;
@@ -176,16 +181,16 @@ impl<H: DataHost> Step<'_, H> {
         if !watch.is_comparison_due() {
             self.records.record_unsaved_exit(unix_ms);
         } else if running.is_none() && self.host.has_crashed() == Some(false) {
-            // The exit is already recorded, and was an operator's stop. The operator may now be
-            // changing the files, as in a restore, so they could be mistaken for torn ones.
+            // An earlier call has recorded the exit, and an operator has stopped the database. The operator
+            // may now be restoring files, and a half-copied file would be mistaken for a torn one.
             return;
         }
         let until_ms = running.map_or(unix_ms, |next| next.started_unix_ms);
         self.inspect_files(until_ms).await;
     }
 
-    /// Prepares `check_save` before a planned stop. If the database runs, its stop must save the files
-    /// after `unix_ms`, the time just before `process` was observed.
+    /// Before a planned stop, records that the database must save its files after `unix_ms`. `check_save`
+    /// verifies that later. `unix_ms` is the time just before `process` was observed.
     pub(super) fn await_save(&mut self, process: Process, unix_ms: u64) -> Result<(), DataError> {
         match process {
             Process::Running(_) => self.records.expect_save(unix_ms)?,
@@ -198,8 +203,9 @@ impl<H: DataHost> Step<'_, H> {
         Ok(())
     }
 
-    /// Checks that the planned stop has saved the files. If not, it treats the stop like a crash. This
-    /// must run before any restore, which would change the files' modification times.
+    /// Checks that the database has saved its files in the planned stop, and otherwise treats the stop like
+    /// a crash. The check reads the files' modification times, so it must run before a restore changes
+    /// them.
     pub(super) async fn check_save(&mut self) {
         let Some(since_ms) = self.records.take_expected_save() else {
             return;
@@ -235,9 +241,11 @@ impl<H: DataHost> Step<'_, H> {
         }
     }
 
-    /// Compares `actual`, the reading of the new run of `binary`, with the last reading before the
-    /// exit, and records the findings. It skips the `settled` models, which the caller has already
-    /// accounted for.
+    /// Compares `actual`, the reading of the new run of `binary`, with the last reading before the exit,
+    /// and records the findings. It skips the `settled` models, which the caller has already accounted for.
+    ///
+    /// Every exit before the end of the plan counts as a crash. So does a later exit whose cause is
+    /// unknown.
     fn compare_after_crash(
         &mut self,
         binary: Digest,
@@ -268,9 +276,10 @@ impl<H: DataHost> Step<'_, H> {
         actual: Option<&Reading>,
         findings: &mut Vec<Finding>,
     ) {
-        // A model is settled if the restart has restored it from a copy, has already reported it as
-        // lost, or has consent to lose it. In the first two cases, an earlier copy is no longer offered
-        // for it.
+        // Collect the models that need no comparison with the reading from before the crash: those that the
+        // restart has restored from a copy, has reported as lost, or may lose with the operator's consent.
+        // For a restored or newly lost model, also withdraw any earlier advice to restore it from a copy,
+        // because that advice is outdated.
         let restores = restart.restores().iter();
         let restores = restores.filter(|it| !it.copy.is_converted());
         let restored = restores.flat_map(|it| it.models.iter().flatten());
@@ -287,9 +296,9 @@ impl<H: DataHost> Step<'_, H> {
         let has_crashed = watch.is_some_and(CrashWatch::has_crashed);
         let is_comparison_due = watch.is_some_and(CrashWatch::is_comparison_due);
         if let Some(actual) = actual.filter(|_| has_crashed) {
-            // The restart made its own copy after the crash, so that copy may lack the lost records.
-            // Record the restart's findings as crash findings, which offer the watch's older copy
-            // instead.
+            // The report of a loss names a copy from which to restore. The restart made its own copy after
+            // the crash, so that copy may lack the lost records. Record the restart's findings as crash
+            // findings, which name the watch's older copy. They return to `findings` below.
             self.records.record_crash_findings(std::mem::take(findings));
             // Compare only if this crash has not been judged yet. Otherwise, records that clients have
             // deleted since then would look like a loss.

@@ -1,8 +1,9 @@
 //! Checks, before a database is stopped, whether the host can protect its data during the restart.
 //!
 //! The restart is refused if the disk has no room for copies of the data directory, or if the host cannot
-//! store the writes that peers replicate while the database is down. Lesser gaps do not refuse it, and
-//! `remarks` reports them as findings, which are notes for the operator.
+//! store the writes that peers replicate while the database is down. Smaller limitations, such as data that
+//! cannot be counted, do not block the restart. `remarks` turns them into *findings*, which are notes for
+//! the operator.
 //!
 //! The *target* is the binary to start, and the *writer* is the one that wrote the current files. A
 //! *model* is a kind of data, such as `sql`. The operator accepts a loss in one with `--accept-loss`, which
@@ -23,7 +24,8 @@ impl<H: DataHost> Step<'_, H> {
         let Some(copies) = copies_needed(facts) else {
             return Ok(());
         };
-        // Older copies may be deleted to make room, but not the one that this task restores from.
+        // `check_room` may delete older copies to make room. It must spare `source`, the copy that this
+        // restart will restore: the target's copy in a rollback, or the one named by `--restore-copy`.
         let source = match facts.task.is_rollback {
             true => facts
                 .targets_copy(CopyKind::WholeDirectory)
@@ -41,15 +43,15 @@ impl<H: DataHost> Step<'_, H> {
         why: DataError,
     ) -> Result<Vec<Finding>, Objection> {
         let policy = &facts.task.policy;
-        // No operator can give consent to an automatic rollback (`recovery`). It may miss writes if the
-        // update that it undoes was allowed to.
+        // An automatic rollback (`recovery`) has no operator to give consent. It inherits the consent to
+        // miss replicated writes from the update that it undoes.
         let is_inherited = policy.recovery && self.records.may_miss_writes();
         let consent = match Consent::check_model(policy, REPLICATED_WRITES) {
             Err(missing_consent) if !is_inherited => missing_consent,
             _ => return Ok(vec![Finding::WritesNotStored(why)]),
         };
-        // A database that is down is already missing those writes, and refusing its rollback would only
-        // prolong that.
+        // There is no consent, but a database that is down is already missing the peers' writes. Refusing
+        // its rollback would only prolong that, so proceed and report the loss.
         if facts.live == Live::Stopped && facts.task.is_rollback {
             let lost = LostData::new(REPLICATED_WRITES, None, LossCause::Interrupted);
             return Ok(vec![Finding::Lost(lost)]);
@@ -65,25 +67,28 @@ fn copies_needed(facts: &Facts) -> Option<u64> {
     if facts.layout.storage != Storage::Directory {
         None
     } else if task.is_rollback && facts.targets_copy(CopyKind::WholeDirectory).is_some() {
-        // This rollback restores a `--back-up-data` copy, and always saves the files that it replaces.
+        // This rollback restores the copy that `roll --back-up-data` made, and first copies the current
+        // files.
         Some(1)
     } else if facts.files() != Files::Live || task.is_irreversible {
-        // `files()` is a copy if an earlier attempt has already saved the verified files. An irreversible
-        // update has no rollback that could use a copy.
+        // Neither case needs a new copy. If `files()` is not the live directory, it is a copy that an
+        // earlier attempt at this restart has already made. An irreversible update is never rolled back.
         None
     } else if task.is_rollback && is_same_binary {
         // The rollback only restarts the binary that wrote the files, and a full disk must not block that.
         None
     } else if task.is_rollback || is_same_binary {
-        // One copy saves the current files, and no room is reserved for a later rollback.
+        // A rollback, or a restart of the same binary, needs room only for a copy of the current files.
         Some(1)
     } else {
-        // An update also reserves room for the copy that its rollback makes, so that it can be undone.
+        // An update copies the current files. Its rollback would make a second copy, so require room for
+        // both.
         Some(2)
     }
 }
 
-/// Returns the notes that tell an operator what the checks do not cover.
+/// Returns the notes that tell an operator what the checks do not cover, and which names in `--accept-loss`
+/// match no model.
 pub(super) fn remarks(facts: &Facts) -> Vec<Finding> {
     let policy = &facts.task.policy;
     let mut findings = Vec::from_iter(policy.skip_rehearsal.then_some(Finding::RehearsalSkipped));

@@ -4,7 +4,7 @@
 //! Between plans, the host regularly compares each table's row count with the peers'. A table is
 //! *level* if every node has the same count. If a table was level before an outage and differs
 //! afterwards, the node has missed writes, and the difference in rows is a *gap*. A *run* is the life
-//! of one database process.
+//! of one database process. `Records` is the stored state of the host's data checks.
 
 use std::collections::BTreeSet;
 
@@ -19,8 +19,8 @@ use super::{CrashWatch, Records};
 /// existed on no node, so it counts as level with zero rows.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LevelTables {
-    /// The run during which the tables were compared. If another run is current, there was an outage
-    /// since.
+    /// The run during which the tables were compared. If a different run is alive now, the database has had
+    /// an outage since the comparison.
     pub run: Run,
     /// The row count of each level table.
     pub rows: Items,
@@ -45,8 +45,8 @@ impl Records {
         self.level_tables = level;
     }
 
-    /// If there are gaps, stores them for `status`, and queues a report of the missed writes in the
-    /// outbox.
+    /// If there are gaps, stores them for the `status` command, and queues a report of the missed writes
+    /// for the cluster.
     pub(crate) fn record_table_gaps(&mut self, gaps: TableGaps) {
         if !gaps.is_empty() {
             self.outbox
@@ -55,11 +55,11 @@ impl Records {
         }
     }
 
-    /// Discards the stored gaps and the last comparison when a plan begins to watch this node. The plan
-    /// reports outages itself, so they would otherwise be reported twice.
+    /// Discards the stored gaps and the last comparison when a plan includes this node. During a plan, the
+    /// host detects missed writes by other means, so a gap would report the same outage twice.
     ///
-    /// The comparison is kept if it was not made during the run that `crash_watch` now follows. An
-    /// outage then preceded the plan, and still has to be checked for gaps.
+    /// `crash_watch` names the latest run that the host has counted. If the comparison is from an earlier
+    /// run, an outage preceded the plan and has yet to be checked for gaps, so the comparison is kept.
     pub fn leave_outages_to_plan(&mut self) {
         self.table_gaps = TableGaps::default();
         if let Some(followed) = self.crash_watch().and_then(CrashWatch::run) {
