@@ -71,8 +71,8 @@ impl ReadinessSwitch {
         }
     }
 
-    /// Returns a warning if a load balancer used to poll the agent-check port and has stopped. It
-    /// would miss a drain and send clients to a database that is restarting.
+    /// Returns a warning if a load balancer used to poll the agent-check port and has stopped. Such a
+    /// balancer would miss a drain, and send clients to a database that is restarting.
     pub(crate) fn stale_poll_warning(&self) -> Option<String> {
         let last_poll_ms = self.last_poll_ms.load(Ordering::Relaxed);
         let ago_ms = since_boot_ms().saturating_sub(last_poll_ms);
@@ -92,9 +92,12 @@ impl ReadinessSwitch {
         });
     }
 
-    /// Keeps the node out of rotation for `reason`, until this is called with `None`. Returns whether
-    /// the reason has changed. The daemon uses this after a reboot, when the database may run a release
-    /// that the cluster has since replaced.
+    /// Keeps the node out of rotation for `reason`, until this is called with `None`. Returns whether the
+    /// reason has changed.
+    ///
+    /// The daemon uses this while the node is removed from the cluster or marked as down. It also uses it
+    /// after a reboot until it has caught up with the cluster, which may have replaced the database's
+    /// release in the meantime.
     pub fn withhold(&self, reason: Option<&'static str>) -> bool {
         self.withheld.send_replace(reason) != reason
     }
@@ -109,7 +112,8 @@ impl ReadinessSwitch {
         }
     }
 
-    /// Returns the readiness that every load balancer has acknowledged, if there is one.
+    /// Returns the state (ready or drained) that every load balancer has received, and since when.
+    /// Returns `None` if the balancers are not all known to have received the same state.
     pub(crate) fn acknowledgement(&self) -> Option<Acknowledgement> {
         self.balancers.borrow().acknowledgement(since_boot_ms())
     }
@@ -120,7 +124,7 @@ impl ReadinessSwitch {
     }
 
     /// Records that the operator has configured a hook, a command that tells a load balancer about each
-    /// drain.
+    /// drain. Such a balancer counts for `is_followed` even if it never polls.
     pub fn record_drain_hooks(&self) {
         self.balancers.send_modify(Balancers::record_hooks);
     }
@@ -179,7 +183,7 @@ impl ReadinessSwitch {
         }
     }
 
-    /// Waits until a load balancer next polls.
+    /// Waits for the next poll by any load balancer.
     pub(crate) async fn polled(&self) {
         // This fails only if the sender is gone, and `self` holds it.
         let _ = self.balancers.subscribe().changed().await;
@@ -191,13 +195,14 @@ impl ReadinessSwitch {
         &pollers | &self.agent_check_clients()
     }
 
+    /// Records that `client` has polled `/ready`.
     pub fn record_ready_request(&self, client: IpAddr) {
         self.balancers
             .send_modify(|it| it.record_ready_request(client, since_boot_ms()));
     }
 
-    /// Records a poll from an unidentified balancer. While such a poll is recent, no readiness counts
-    /// as acknowledged.
+    /// Records a poll from an unidentified balancer. While such a poll is recent, `acknowledgement`
+    /// returns `None`, because the host cannot tell how many balancers there are.
     fn record_anonymous_poll(&self) {
         self.balancers
             .send_modify(|balancers| balancers.record_anonymous(since_boot_ms()));
@@ -234,9 +239,12 @@ pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
 
 /// Responds to one agent check, and records what the balancer has acknowledged.
 ///
-/// The response sets the node's weight in HAProxy to 100% or 0%. The responses `ready` and `drain`
-/// would override a state that an operator has set there manually. HAProxy closes the connection after
-/// it has applied the response, so the close is the acknowledgement.
+/// The response sets the node's weight in HAProxy to 100% or 0%. HAProxy also understands the responses
+/// `ready` and `drain`, but they are not used because they would override a state that an operator has
+/// set in HAProxy.
+///
+/// HAProxy closes the connection after it has applied the response, so the close is the acknowledgement.
+/// It is recorded only for a balancer that sends a name, by which the host tells the balancers apart.
 async fn answer_poll(mut stream: TcpStream, client: IpAddr, switch: &ReadinessSwitch) {
     let since_ms = since_boot_ms();
     let ready = switch.current().state == State::Ready;
@@ -248,12 +256,12 @@ async fn answer_poll(mut stream: TcpStream, client: IpAddr, switch: &ReadinessSw
     let _ = stream.shutdown().await;
     // A balancer that is configured with `agent-send` sends its name.
     let (mut name, mut stream) = (Vec::new(), stream.take(NAME_LEN_MAX));
-    // A reset also counts as closed.
+    // A read error, such as a connection reset, also counts as a close. Only a timeout does not.
     let is_closed = tokio::time::timeout(EXCHANGE_TIMEOUT, stream.read_to_end(&mut name))
         .await
         .is_ok();
     let name = String::from_utf8_lossy(&name).trim().to_owned();
-    // A name that reaches the limit may be truncated, so it identifies nothing.
+    // A name that reaches the limit may be truncated, so it is treated like a missing name.
     if name.is_empty() || stream.limit() == 0 {
         tracing::debug!(%client, "received an agent check without a name");
         switch

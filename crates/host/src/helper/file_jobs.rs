@@ -7,6 +7,7 @@
 //! | Model | A kind of data, such as `sql`. Each model *claims* the paths in which it is stored |
 //! | Entry | A top-level file or directory of the data directory |
 //! | Trial | A test run of database binaries on a scratch copy, which is also kept in the store |
+//! | Adapter | The code that knows one database product, such as Aegis, and the layout of its files |
 //! | Converted copy | An export of one model's collections, in a form that an older binary reads |
 //!
 //! Only `Restore` discards live files, and only `Delete` discards a complete copy. The daemon decides on
@@ -14,17 +15,18 @@
 //! A restore fails before its first change if the copy is missing. It never changes the copy, so it can
 //! be repeated after a crash.
 //!
-//! There is one exception. A store in the format of aegis-updates 0.1.0 can hold the files of an
-//! interrupted restore (`CopyStore::has_unfinished_restore`). The first job that calls `Location::store`,
-//! even `List`, moves those files into the data directory.
+//! One case changes live files without a `Restore` job. aegis-updates 0.1.0 could leave the files of an
+//! interrupted restore in the store (`CopyStore::has_unfinished_restore`). The first job that opens such
+//! a store with `Location::store`, even `List`, moves those files into the data directory.
 //!
-//! A restore changes only the selected paths that differ from the copy:
+//! A restore changes only the paths that the job selects and that differ from the copy. It may make these
+//! kinds of change (`RestoreChange`):
 //!
-//! | `RestoreChange` | From a copy of the whole directory | From a converted copy |
+//! | Change | From a copy of the whole directory | From a converted copy |
 //! |---|---|---|
-//! | `Write` | Made | Made |
-//! | `RemoveFile` | Made | Made only for a collection's file |
-//! | `RemoveDirectory` | Made | Never made |
+//! | Write a file | Yes | Yes |
+//! | Remove a file that the copy lacks | Yes | Only a collection's file |
+//! | Remove a directory that the copy lacks | Yes | No |
 //!
 //! If a path in the copy cannot be read, the restore fails. Treating that path as missing would delete
 //! its live file.
@@ -50,8 +52,8 @@ use serde_json::{Value, json};
 
 use super::other_files::Scope;
 
-/// The file in the helper's directory that lists the paths which restores have removed, until a plan
-/// reports them.
+/// The file in the helper's directory that lists the paths which restores have removed. The paths stay
+/// listed until they have been reported to the operator as part of a plan's result.
 pub(crate) const REMOVED_FILE: &str = "removed";
 
 /// The data directory, and the user whose rights apply to it.
@@ -72,19 +74,21 @@ pub struct Location {
 pub enum FileJob {
     /// Lists the copies.
     List,
-    /// Reads the facts about the live files that the adapter needs in order to count the records.
+    /// Reads what the adapter needs from the live files in order to count the records, such as the names
+    /// of the collections.
     Survey,
     /// Finds out whether Aegis has completed a save since this Unix time, in milliseconds.
     HasSavedSince(u64),
     /// Describes the files of Aegis's models: when each was written, and whether it is empty or cut off.
     ModelFiles,
-    /// Digests the files of Aegis's SQL databases.
+    /// Computes a digest of Aegis's SQL files. If it is unchanged later, this node has had no SQL write
+    /// to replicate to its peers in between.
     SqlDigest,
     /// Lists the files that no model claims, among the live files or in a copy.
     OtherFiles(Files),
     /// Fails unless this many copies fit on the disk.
     CheckRoom { copies: u64 },
-    /// Copies the live data. An existing copy with this ID is never overwritten.
+    /// Saves the live files as a new copy. An existing copy with this ID is never overwritten.
     Save {
         id: CopyId,
         kind: CopyKind,
@@ -95,14 +99,15 @@ pub enum FileJob {
     /// Makes live files equal to those in the copy.
     Restore {
         copy: CopyId,
-        /// The models to restore, or `./ENTRY` for an entry's unclaimed files. `None` selects everything.
+        /// The models to restore. A name of the form `./ENTRY` selects files of that entry instead (see
+        /// `selector`). `None` selects everything.
         models: Option<BTreeSet<String>>,
     },
     /// Deletes a copy for good. A missing copy is no error, so the job can be repeated.
     Delete(CopyId),
     /// Removes what an interrupted trial or copy left in the store.
     RemoveScratch,
-    /// Lists what an operator should know about the store.
+    /// Lists warnings about the store for the operator, for example that another user can write to it.
     Notes,
 }
 
@@ -150,8 +155,9 @@ impl Location {
         OwnFiles::new(&self.path, binaries.chain(self.helper_dir.parent()))
     }
 
-    /// Opens the store for changes. If the store is inside the data directory, this moves it out if
-    /// possible. It also finishes the interrupted restore of a 0.1.0 store.
+    /// Opens the store for changes. This has two side effects: a store that is inside the data directory
+    /// is moved out of it if possible, and a restore that aegis-updates 0.1.0 left unfinished is
+    /// finished.
     pub(super) fn store(&self, data: &DataDir) -> Result<CopyStore, DataError> {
         Ok(CopyStore::create(data, files::parent(&self.helper_dir))?)
     }
@@ -170,9 +176,9 @@ impl Location {
 impl FileJob {
     /// Whether the job must take the lock that lets only one job at a time use the store.
     ///
-    /// A trial can keep that lock for minutes, so `List` takes it only if it may have to finish the
-    /// interrupted restore of a 0.1.0 store. No job leaves such a restore, so none can appear after this
-    /// check.
+    /// A trial can keep that lock for minutes, so `List` takes it only if it may have to finish a restore
+    /// that aegis-updates 0.1.0 left unfinished. Checking for that without the lock is safe, because no
+    /// current job leaves such a restore.
     pub(crate) fn needs_lock(&self, data_dir: &Path) -> bool {
         match self {
             Self::Survey | Self::HasSavedSince(_) | Self::ModelFiles | Self::SqlDigest => false,
@@ -186,8 +192,8 @@ impl FileJob {
         }
     }
 
-    /// Runs the job, and returns its result as JSON. `is_wanted` tells whether the daemon is still
-    /// waiting for it. Blocking.
+    /// Runs the job, and returns its result as JSON. `is_wanted` returns false once the daemon has
+    /// stopped waiting for the result, so that a slow job can give up. Blocking.
     pub(crate) fn run(
         &self,
         location: &Location,
@@ -229,8 +235,8 @@ impl FileJob {
             }
             Self::Save { id, kind, binary } => {
                 let store = store()?;
-                // A repeated job finds its copy, and needs no more disk space. If this lookup fails for
-                // another reason, no copy is at risk: `save` checks again, and never overwrites one.
+                // If the job is repeated, its copy already exists and needs no more disk space. A lookup
+                // that wrongly misses the copy is harmless, because `save` never overwrites one.
                 if store.files_of(id).is_err() {
                     wait_for_room(&data, &store, 1, &is_wanted)?;
                 }
@@ -253,28 +259,27 @@ impl FileJob {
     }
 }
 
-/// Returns a test for whether the `models` of a `FileJob::Restore` select a path.
+/// Returns a predicate for the paths that a `FileJob::Restore` restores. Each name in `models` selects
+/// paths in one of three ways:
 ///
-/// The table shows two special cases. Four entries are unclaimed, but outside `Scope`, the set of files
-/// that the data checks examine because no record count covers them. `timeseries/cold` holds old
-/// time-series points. It is in `Scope` although the `timeseries` model claims its parent.
+/// - A model's name selects the paths that the model claims.
+/// - `other-files`, which an operator passes, selects every path that no model claims.
+/// - `./ENTRY`, which the daemon's data checks pass, selects the paths of that entry that are in `Scope`.
+///   `Scope` is the set of files whose content the checks examine because no record count covers them.
+///   The checks thus restore only files that they have examined.
 ///
-/// | Selection | Selected paths | `vault`, `audit_logs`, `staging`, `tmp` | `timeseries/cold` |
-/// |---|---|---|---|
-/// | `None` | All | Yes | Yes |
-/// | A model | Those that it claims | No | With `timeseries` |
-/// | `other-files` | Those that no model claims | Yes | No |
-/// | `./ENTRY` | Those of the entry that are in `Scope` | No | With `./timeseries` |
-///
-/// An operator selects `other-files`. The data checks select `./ENTRY`, so that they restore only files
-/// that they have examined. `timeseries/cold` is also restored with its model, because Aegis moves points
-/// between that directory and the model's other files.
+/// `Scope` mostly equals the unclaimed paths. It leaves out temporary files and the entries `vault`,
+/// `audit_logs`, `staging` and `tmp`, so `./ENTRY` never selects those. It includes `timeseries/cold`,
+/// the directory of old time-series points, although the `timeseries` model claims that path. Both
+/// `./timeseries` and the model's name therefore select it. It must be restored with its model, because
+/// Aegis moves points between that directory and the rest of the model's files.
 fn selector(adapter: &Adapter, models: Option<&BTreeSet<String>>) -> impl Fn(&Path) -> bool {
     let (model_files, scope) = (adapter.model_files(), Scope::of(adapter));
     move |path: &Path| {
         let Some(models) = models else { return true };
         let entry = format!("{PATH_PREFIX}{}", entry_of(&path.to_string_lossy()));
-        // A model may claim a part of the entry, and `./ENTRY` does not select that part.
+        // `./ENTRY` selects only the entry's paths that are in `Scope`, which are called unexplained
+        // here.
         let is_unexplained = scope.as_ref().is_some_and(|it| it.contains(path));
         models.contains(model_of(&model_files, path)) || (is_unexplained && models.contains(&entry))
     }
@@ -304,8 +309,9 @@ fn restore(
 /// Whether a restore from `copy` may make this change to a selected path. A converted copy holds only
 /// collections, each in `MODEL/NAME.json`, so any other path that it lacks must not be removed.
 ///
-/// A `NAME.json` that it lacks is safe to remove only because `conversion::export` also copies the files
-/// that the database could not read. Otherwise, the restore would delete an unreadable collection.
+/// A collection's file that the converted copy lacks may be removed, because the copy holds every
+/// collection: `conversion::export`, which writes it, also includes the files that the database could not
+/// read.
 fn is_allowed(copy: &CopyId, path: &Path, change: RestoreChange) -> bool {
     let is_json = path.extension().is_some_and(|it| it == "json");
     let names_collection = is_json && path.components().count() == 2;

@@ -1,5 +1,5 @@
-//! Encrypts the *exports*, the files that carry the database's secrets across a restart. Releases
-//! up to 0.7.0 wrote them in plain text.
+//! Encrypts the *exports*, the files that carry the database's secrets across a restart. Releases of
+//! aegis-updates up to 0.7.0 wrote them in plain text.
 //!
 //! The daemon encrypts them when it starts. Each file is replaced in one atomic write, after the
 //! encryption key is safely on disk. Code that reads an export still accepts both forms, through
@@ -58,8 +58,9 @@ pub(super) fn encrypt_all(
     executor_lock: &Path,
     key: &ExportKey,
 ) -> Result<(), DataError> {
-    // The daemon's export, the stop unit's export, and the file of replaced secrets. That file keeps, for
-    // an operator, the exported value of each secret that an application set again before the import.
+    // Three files can hold secrets: the daemon's export, the stop unit's export, and the file of replaced
+    // secrets. If an application sets a secret again before the import, the third file keeps the exported
+    // value for an operator. Each path is paired with the path of its temporary file.
     let paths = [carried::FILE, stop_export::FILE, carried::REPLACED_FILE]
         .map(|name| carried::with_unfinished(data_checks.join(name)));
     if !paths.iter().flatten().any(|path| path.exists()) {
@@ -78,6 +79,7 @@ pub(super) fn encrypt_all(
     if let Ok(Some(StoredExport::Plain(content))) = json_file::read::<StoredExport>(&carried_file) {
         json_file::write(&carried_file, &key.encrypt(&content)?)?;
     }
+    // In the stop unit's file, only `carried` holds secrets. `carry` is bookkeeping, and stays plain.
     if let Ok(Some(stopped)) = json_file::read::<Stopped<StoredExport>>(&stopped_file)
         && let Some(StoredExport::Plain(content)) = stopped.carried
     {

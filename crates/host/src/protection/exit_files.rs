@@ -1,6 +1,7 @@
-//! Determines from the data files how a database process has ended: with a complete save, or with a
-//! *torn* file, which is empty or cut off. Each file belongs to a *model*, a kind of data such as
-//! `sql`. Only the Aegis adapter knows these files (`surveys_files`).
+//! Determines from the data files whether a database process saved its data completely before it exited,
+//! or left a *torn* file, which is empty or cut off. Each file belongs to a *model*, a kind of data such
+//! as `sql`. The daemon knows the layout of these files only for Aegis, and `Adapter::surveys_files` is
+//! false for any other database.
 //!
 //! The files must be read quickly, because clients are waiting or the next process is about to
 //! overwrite the files. Starting the root helper takes time, so the daemon reads the files itself. It
@@ -36,8 +37,8 @@ impl FilesAtExit {
 async fn read_directly(adapter: &Adapter, location: Location) -> Option<Vec<ModelFile>> {
     let added = adapter.added_model_files();
     run_blocking(move || {
-        // A directory that the sandbox hides can look empty. `inspector` fails on an empty directory,
-        // so that its files are not taken for missing.
+        // The daemon's sandbox can make the directory look empty, and every data file would then seem to
+        // be missing. `inspector` is called here only because it fails on an empty directory.
         inspector(&location.path).ok().map(drop)?;
         let data = DataDir::open_to_read(&location.path, location.owner).ok()?;
         aegis::model_files(&data, &added).ok()
@@ -51,6 +52,8 @@ impl Session<'_> {
     ///
     /// If the data directory or the layout of its files is unknown, nothing can be checked. The
     /// database is then assumed to have saved when it was asked to stop.
+    ///
+    /// If neither the daemon nor the root helper can read the files, this returns false.
     pub(super) async fn find_save_since(&self, unix_ms: u64) -> bool {
         let location = self.state.location();
         let Some(location) = location.filter(|_| self.site.adapter.surveys_files()) else {
@@ -62,11 +65,13 @@ impl Session<'_> {
         }
     }
 
-    /// Groups the models by what happened to their files: the exited process left them torn or valid,
-    /// or the next process has rewritten them. Implements `DataHost::exit_files`.
+    /// Returns the models for which the exited process left a torn file, those for which it left a valid
+    /// file, and those whose files the next process has already rewritten. The result is empty for a
+    /// database other than Aegis. Implements `DataHost::exit_files`.
     ///
-    /// `unix_ms` lasts from the last count of the exited process's records to the start of the next
-    /// process. A file that was written within that range is attributed to the exited process.
+    /// `unix_ms` begins when the daemon last counted the records of the exited process, and ends when the
+    /// next process started. A file that was written within that range is attributed to the exited
+    /// process, and a later one to the next process. Older files are ignored.
     pub(super) async fn find_exit_files(
         &self,
         unix_ms: Range<u64>,

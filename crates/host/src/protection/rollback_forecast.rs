@@ -35,8 +35,9 @@ impl RollbackForecast {
         Some((self.restart? + self.surplus).as_millis() as u64)
     }
 
-    /// Records a rehearsal that `took` this long, and the time that it predicts for the `restart`. If it
-    /// rehearsed a rollback, both times already include the surplus, so the surplus is set to zero.
+    /// Records that a rehearsal `took` this long, and predicts that the real restart will take `restart`.
+    /// If the rehearsal was for a rollback, both times are already a rollback's times, so the surplus is
+    /// set to zero.
     pub(super) fn add_rehearsal(&mut self, took: Duration, restart: Duration, is_rollback: bool) {
         self.rehearsal = Some(took);
         self.restart = Some(restart);
@@ -45,10 +46,12 @@ impl RollbackForecast {
         }
     }
 
-    /// Computes the surplus from a rehearsal's `findings` (its results) and `times` (the parts of the
-    /// update's restart, as it has timed them). The surplus changes only if the rehearsal has also timed
-    /// a restart into the old binary (`Finding::RollbackRestart`), which only the rehearsal of an update
-    /// does.
+    /// Computes the surplus from the results of a rehearsal (`findings`).
+    ///
+    /// The rehearsal of an update also times a restart back into the old binary, and reports that time as
+    /// `Finding::RollbackRestart`. The surplus is derived from that time and from `times`, the
+    /// rehearsal's measurements of the restart into the new binary. Without such a finding, the surplus
+    /// stays as it is.
     pub(super) fn add_findings(&mut self, findings: &[Finding], times: &RestartTimes) {
         let is_conversion = |it: &Finding| matches!(it, Finding::RollbackConverts { .. });
         let converts = findings.iter().any(is_conversion);
@@ -59,8 +62,8 @@ impl RollbackForecast {
         }
     }
 
-    /// Replaces the predicted time of the restart with its real time. Unlike the prediction, that
-    /// includes the time spent in the process manager.
+    /// Replaces the predicted time of the restart with the measured time, which also includes the time
+    /// spent in the process manager.
     pub(super) const fn add_restart(&mut self, took: Duration) {
         self.restart = Some(took);
     }

@@ -5,7 +5,7 @@
 //! can set up the sandbox in which the binaries run.
 //!
 //! A `DataTask` describes the restart that the trial is for, and its *target* is the binary that the
-//! restart will start. A `Session` is one run of the data checks on this host.
+//! restart will start. A `Session` gives the data checks access to this host and to their stored state.
 
 use std::path::PathBuf;
 
@@ -24,8 +24,9 @@ impl Session<'_> {
     /// Runs the trial's binaries in order. With `conversion`, the trial also exports one kind of data, such
     /// as `sql`, in a form that an older binary reads.
     ///
-    /// If a binary is no longer on this host, the trial ends there with a failed step. A missing
-    /// target is an error instead, because a trial without it shows nothing.
+    /// If a binary is no longer on this host, the trial runs the binaries before it, and then ends with a
+    /// failed step. If the missing binary is the target, this returns an error instead, because the trial
+    /// exists to test the target.
     pub(super) async fn run_trial(
         &self,
         task: &DataTask,
@@ -49,6 +50,8 @@ impl Session<'_> {
         if !steps.is_empty() {
             let location = self.known_location()?;
             let job = self.trial_job(task, trial, location, steps).await?;
+            // A rehearsal (the trials before a restart) also measures once how long the target's restart
+            // takes.
             let timing = self.timing_for(task, trial).await;
             let job = TrialJob {
                 conversion,
@@ -87,9 +90,9 @@ impl Session<'_> {
         Ok(outcome)
     }
 
-    /// Builds the helper's job, without a conversion and without measuring how long a restart takes. Inside
-    /// the sandbox, the binaries get the live database's address and run under its restrictions
-    /// (`confinement`).
+    /// Builds the helper's job, and leaves `conversion` and `timing` for the caller to set. Inside the
+    /// sandbox, the binaries get the live database's address and run under the same restrictions as the
+    /// live database (`confinement`).
     pub(super) async fn trial_job(
         &self,
         task: &DataTask,
@@ -108,11 +111,12 @@ impl Session<'_> {
             // Run at a low priority while the node serves, as it does during the rehearsal before its
             // restart.
             is_background: self.is_rehearsal || self.is_background,
-            // Aegis's API does not list every table and metric, so the count asks for the known ones by
-            // name.
+            // Aegis's API does not list every table and metric. The helper therefore gets the names that
+            // this host already knows, and counts those too.
             known_items: self.known_items(),
             confinement: self.state.confinement.clone(),
             address: super::peers::resolve_one(&self.site.address).await?,
+            // The live database's memory use is the estimate of how much memory the trial needs.
             memory_bytes: self
                 .state
                 .running()

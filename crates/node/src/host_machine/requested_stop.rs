@@ -1,10 +1,10 @@
 //! Handles an operator's stop of a database that an active plan has already updated, such as
 //! `systemctl stop` during the *soak*, the time for which an updated node must stay healthy.
 //!
-//! Such a stop is no failure of the release, so neither the host nor the leader judges the node's
+//! Such a stop is not a failure of the release, so neither the host nor the leader judges the node's
 //! health until the database is back. If the outage outlasts `health_grace`, the time for which the plan
-//! tolerates an unhealthy node, the host reports an external change, which pauses the plan. A shorter
-//! outage, as in a reboot, only restarts the soak.
+//! tolerates an unhealthy node, the host reports an *external change* (one made outside aegis-updates),
+//! which pauses the plan. A shorter outage, as in a reboot, only restarts the soak.
 
 use aegis_updates_model::fleet::intent::Goal;
 use aegis_updates_model::fleet::observation::{IntentResult, Notice, Report};
@@ -17,8 +17,9 @@ use super::input::HealthProbe;
 use super::ledger::{Ledger, Phase};
 use super::reports;
 
-/// An outage that began with an operator's stop. It ends when the database is healthy, or has been
-/// starting for longer than the verify timeout.
+/// An outage that began with an operator's stop. It ends when the database is healthy, or when it has
+/// been starting for longer than the *verify timeout*, the time that the plan allows for a start to
+/// become healthy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RequestedStop {
     /// When the database was started again. `None` while it is stopped.
@@ -34,10 +35,11 @@ impl Ledger {
     }
 }
 
-/// Begins, reports or ends the outage according to the latest probe.
+/// Begins, reports or ends the outage according to the latest health probe. If the database is healthy
+/// again, this also restarts the timer of the plan's current step.
 pub(super) fn track(context: &mut StepContext) {
-    // This removes the outage from the ledger, and the last line puts it back. Each early return therefore
-    // ends it.
+    // `take` removes the outage from the ledger, and only the last line of this function puts it back.
+    // Each early return therefore ends the outage.
     let ongoing = context.ledger.requested_stop.take();
     let (Some(deadlines), Some(probe)) = (plan_deadlines(context), &context.memory.probe) else {
         return;
@@ -63,8 +65,8 @@ pub(super) fn track(context: &mut StepContext) {
     let unhealthy_since_ms = context.memory.health.unhealthy_since_ms();
     let is_lasting =
         unhealthy_since_ms.is_some_and(|since| context.elapsed(since) > deadlines.health_grace.0);
-    // `applied` is the host's copy of the cluster state. Without it, the plan may have ended, so do not
-    // report.
+    // `applied` is the host's copy of the cluster state. While the host has none, the plan may already
+    // have ended, so the report is postponed.
     let is_plan_known = context.memory.applied.is_some();
     if is_lasting && is_plan_known && !stop.is_reported {
         stop.is_reported = true;
@@ -76,15 +78,16 @@ pub(super) fn track(context: &mut StepContext) {
 
 /// Whether the process manager shows that the database was stopped on request, and not by this daemon.
 const fn has_operator_stopped(context: &StepContext, probe: &HealthProbe) -> bool {
-    // The ledger expects no process after the daemon's own stop or after a reboot. An action in flight may
-    // be the daemon's own stop too.
+    // The database may also be down because of this daemon's own stop or a reboot. After either, the
+    // ledger expects no process. An action that the daemon has begun but not finished (`in_flight`) may
+    // be such a stop too.
     let should_run =
         context.ledger.expected.process.is_some() && context.ledger.in_flight.is_none();
     should_run && probe.is_down() && probe.manager.is_stop_requested
 }
 
-/// Whether the database has not been started again. A manager that cannot be queried is no evidence
-/// of a start.
+/// Whether the database has not been started again. If the process manager cannot be queried, a database
+/// that is down is assumed to be still stopped.
 const fn stays_stopped(probe: &HealthProbe) -> bool {
     probe.is_down() && (probe.manager.stopped_by_operator || probe.manager.query_error.is_some())
 }

@@ -8,13 +8,14 @@
 //!
 //! | Term | Meaning |
 //! |---|---|
-//! | Run | One process of the database. The stored records *follow* one run, so that its exit is noticed |
-//! | Reading | A count of the database's records. After an exit, the next run is compared with the last reading |
+//! | Run | One process of the database, from its start to its exit |
+//! | `state.records` | What the data checks store on this host. It names the *followed* run, whose exit must be noticed |
+//! | Reading | A count of the database's data. After an exit, the next run's count is compared with the last reading |
 //! | Carry | The export of the secrets, which Aegis forgets at a restart, and their import into the next run |
 //! | Replacement | A binary that was installed outside a plan. It may skip data files that it cannot read |
 //! | Trial | A test of a binary on a scratch copy of the data |
-//! | Outbox | The stored findings that the ledger does not have yet. A `Delivery` is a batch of them |
-//! | The lock | The lock on the stored records, which a `Session` holds for one step of the data checks |
+//! | Outbox | The results of these checks, such as losses, that are not in the host's ledger yet. A `Delivery` is a batch of them |
+//! | The lock | The lock on `state.records`. A `Session` holds it for one step, of this task or of a plan |
 
 mod binaries;
 mod pace;
@@ -42,7 +43,7 @@ use super::state::State;
 
 const PASS_INTERVAL: Duration = Duration::from_secs(1);
 /// The first pause before a step that handles an exit is repeated. Such a step stays due until the next
-/// run has been counted.
+/// run is up and its data has been counted.
 const EXIT_RETRY_MIN: Duration = Duration::from_millis(50);
 /// The longest pause of a backoff, except in the check of a replacement.
 const RETRY_MAX: Duration = Duration::from_secs(30);
@@ -50,19 +51,22 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// `READING_INTERVAL`.
 const FIRST_READING_DELAY: Duration = Duration::from_secs(60);
 const READING_INTERVAL: Duration = Duration::from_secs(600);
-/// The pause after a reading is at least this many times as long as the reading took.
+/// The pause after a reading is at least this many times as long as the reading took, which limits the
+/// load on a large database.
 const READING_PAUSE_FACTOR: u32 = 1_000;
 /// How often the row counts of the SQL tables are compared with the peers', to find missed writes. Each
 /// comparison sends one request to each peer.
 const TABLES_INTERVAL: Duration = Duration::from_secs(60);
-/// The least time between two checks of a replacement that is running and skips files.
+/// The least time between two checks of a replacement that is running and skips data files that it cannot
+/// read.
 const SKIPPED_FILES_INTERVAL: Duration = Duration::from_secs(10);
 /// The least time between two checks of any other replacement, such as one that has not started yet.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(600);
 /// The first pause before a failed check of a replacement is repeated.
 const TRIAL_RETRY_MIN: Duration = Duration::from_secs(2);
-/// Once the retries of a failed check are this far apart, the replacement counts as examined, so that the
-/// advice to the operator stops waiting for the result (see `record_examined`).
+/// The leader advises the operator to accept a replacement only after this host has marked it as examined
+/// (`record_examined`). If the check keeps failing and its retries are this far apart, the host sets the
+/// mark anyway, so that the operator does not wait for that advice indefinitely.
 const TRIAL_GIVE_UP_PAUSE: Duration = Duration::from_secs(8);
 /// The pause after the check of a replacement is at least this many times as long as the check took.
 const TRIAL_PAUSE_FACTOR: u32 = 20;
@@ -73,8 +77,8 @@ const PREEMPTION_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct RunMonitor<'a> {
     protector: &'a Protector,
     secrets: SecretsUpkeep<'a>,
-    /// The running and the installed binary, as the last pass took them from the health probe. If they
-    /// change, the steps that depend on them skip their pauses.
+    /// The running and the installed binary, as the last pass took them from the health probe. If either
+    /// changes, `choose_steps` ends the pauses of the steps that depend on them.
     probed: Option<Binaries>,
     /// The process of the followed run, until `note_exit` has handled its exit.
     watched: Option<ProcessIdentity>,
@@ -106,8 +110,8 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
-    /// Runs passes until the future is dropped. `report` sends findings to the ledger, and returns
-    /// whether they have reached it.
+    /// Runs passes until the future is dropped. `report` sends a batch from the outbox to the ledger, and
+    /// returns whether the ledger has stored it.
     pub(crate) async fn run<F: Future<Output = bool>>(mut self, report: impl Fn(Delivery) -> F) {
         loop {
             if self.run_pass(&report).await == Wakeup::Exit
@@ -129,8 +133,9 @@ impl<'a> RunMonitor<'a> {
         };
         self.watched = followed_process(&state).or(self.watched);
         if state.was_daemon_stopped && self.watched.is_some() {
-            // The flag shows that the last daemon was stopped cleanly, so that a reboot since then was no
-            // power cut. Clear it now that the database is seen running. The next pass retries a failure.
+            // `was_daemon_stopped` means that the previous daemon shut down cleanly, so a reboot since
+            // then was orderly and not a power cut. Clear the flag now that the database runs, so that it
+            // cannot excuse a later power cut. If this write fails, the next pass repeats it.
             let _ = self.protector.state_file.record_daemon_stop(false).await;
         }
         for step in self.choose_steps(&state).await {
@@ -146,7 +151,7 @@ impl<'a> RunMonitor<'a> {
     }
 
     /// Gathers the facts, and returns the steps that are due. It also ends the pauses that no longer
-    /// apply.
+    /// apply, and marks the binaries as examined if they need no check.
     async fn choose_steps(&mut self, state: &State) -> Vec<FollowUp> {
         let protector = self.protector;
         if followed_process(state).is_some() {
@@ -174,11 +179,12 @@ impl<'a> RunMonitor<'a> {
             carry: carry.ok().flatten(),
         };
         let steps = due_steps(&state.records, &facts);
-        // No comparison is possible during a plan or an outage. Clear its pause, so that it runs as soon
-        // as the plan or the outage has ended.
+        // The tables cannot be compared with the peers' during a plan or an outage. Clear that step's
+        // pause, so that it runs as soon as the plan or the outage has ended.
         if !steps.contains(&FollowUp::CompareTables) {
             self.tables_pace = Pace::default();
         }
+        // If the database is healthy and no check of a replacement is due, there is nothing to examine.
         let is_replacement = |step: &FollowUp| matches!(step, FollowUp::CheckReplacement { .. });
         if facts.serving.is_some() && !steps.iter().any(is_replacement) {
             self.record_examined();
@@ -238,8 +244,9 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
-    /// Checks whether a replacement can read the data, if that is due. The check is skipped while a plan
-    /// has work for this node. The binaries count as examined unless the check will soon be retried.
+    /// Checks whether a replacement can read the data, if that is due, and marks the binaries as
+    /// examined. After a failed check, the mark is postponed only if the error may be temporary and the
+    /// retry is near. While a plan has work for this node, the mark is set without a check.
     async fn check_replacement(&mut self, step: FollowUp) {
         if has_work(self.protector) {
             return self.record_examined();
@@ -282,16 +289,17 @@ impl<'a> RunMonitor<'a> {
         }
     }
 
-    /// Records that the probed binaries need no further check for unreadable data. The advice that an
-    /// operator gets about a replacement waits for this.
+    /// Marks the running and the installed binary as examined, which means that the leader need not wait
+    /// for a check of them before it advises the operator about a replacement.
     fn record_examined(&self) {
         if let Some(probed) = self.probed {
             self.protector.probed_binaries.record_examined(probed);
         }
     }
 
-    /// Checks that the key of the secrets' export is usable, and sleeps until the next pass. It wakes early
-    /// if the database exits, or to retry a step that handles an exit.
+    /// Sleeps until the next pass. It wakes early if the database exits, or to retry a step that handles
+    /// an exit. Before it sleeps, it periodically checks that the key that encrypts the exported secrets
+    /// is still usable.
     async fn wait_for_next_pass(&mut self) -> Wakeup {
         let exit = wait_for_exit(self.watched);
         let retries = [&self.files_pace, &self.run_pace].map(Pace::next);
@@ -308,8 +316,9 @@ impl<'a> RunMonitor<'a> {
     }
 
     /// Handles the exit of the watched process: ends the pauses of the steps that follow an exit, and
-    /// records the state of the data files. It does not wait for the lock, because the process manager
-    /// may start the next run at once. A planned restart checks the files itself.
+    /// notes which data files the exit has damaged. It does not wait for the lock, because the process
+    /// manager may start the next run at once. During a planned restart it skips the files, because that
+    /// restart checks them itself.
     async fn note_exit(&mut self) {
         self.watched = None;
         self.files_pace = Pace::default();
@@ -359,8 +368,8 @@ enum Attempt {
     Locked,
 }
 
-/// Runs a step that records an exit or the next run, if `pace` allows it. The pause before a repeat
-/// doubles until the records follow a process that is alive.
+/// Runs a step that handles an exit or begins to follow the next run, if `pace` allows it. The pause
+/// before a repeat doubles until the followed run is a live process.
 async fn update_run(protector: &Protector, step: FollowUp, pace: &mut Pace) {
     if !pace.is_due() {
         return;
@@ -380,8 +389,8 @@ async fn update_run(protector: &Protector, step: FollowUp, pace: &mut Pace) {
     }
 }
 
-/// Runs `step`, unless another step holds the lock. Its counts give up early if the database hangs, and
-/// its trials run at a low priority.
+/// Runs `step`, unless another step holds the lock. The step stops counting early if the database hangs,
+/// and runs any trial at a low priority.
 async fn try_follow_up(protector: &Protector, step: FollowUp) -> Result<Attempt, DataError> {
     let Some(mut session) = Session::try_begin(protector).await? else {
         return Ok(Attempt::Locked);
@@ -392,9 +401,9 @@ async fn try_follow_up(protector: &Protector, step: FollowUp) -> Result<Attempt,
     Ok(Attempt::Done)
 }
 
-/// Runs a slow step, but cancels it to free the lock once a plan has work for this node, or once the
-/// health probe finds other binaries or no healthy database. The plan, or the import of the secrets after
-/// a restart, then needs the lock.
+/// Runs a slow step, but cancels it if something more urgent needs the lock. That is the case once a plan
+/// has work for this node. It is also the case once the database becomes unhealthy or its binaries
+/// change, because the secrets must be imported after a restart.
 async fn in_background(protector: &Protector, step: FollowUp) -> Result<Attempt, DataError> {
     let binaries = serving_binaries(protector);
     let preemption = async {
@@ -418,7 +427,7 @@ async fn deliver<F: Future<Output = bool>>(
     if published.is_none_or(|it| it.records.delivery(is_between_plans).is_empty()) {
         return Ok(());
     }
-    // A step that has the lock may be about to report the same findings.
+    // Wait for a later pass if a step has the lock, because that step may report the same results itself.
     let Some(state) = protector.state_file.try_lock().await? else {
         return Ok(());
     };
@@ -436,7 +445,7 @@ async fn deliver<F: Future<Output = bool>>(
     procedure::confirm_delivery(&mut session, &delivery).await
 }
 
-/// Returns the process of the run that the records follow, unless it has exited.
+/// Returns the process of the followed run, unless it has exited.
 fn followed_process(state: &State) -> Option<ProcessIdentity> {
     let run = state.records.crash_watch().and_then(CrashWatch::run);
     run.and_then(running_process)
@@ -454,8 +463,8 @@ async fn wait_for_exit(process: Option<ProcessIdentity>) {
 /// Returns the running and the installed binary, or `None` unless the last probe found a healthy
 /// database.
 ///
-/// An observe-only host never starts a binary itself, so the installed one needs no check there. It is
-/// therefore reported as equal to the running one.
+/// An observe-only host only watches its database and never starts a binary, so the installed binary
+/// needs no check there. This function then returns the running binary as the installed one too.
 fn serving_binaries(protector: &Protector) -> Option<Binaries> {
     let mut binaries = protector.probed_binaries.get()?;
     if protector.site.link.applied()?.observe_only {

@@ -23,11 +23,12 @@ use super::{Source, Staged, StartSettings};
 use crate::helper::Job;
 
 impl StartSettings {
-    /// Chooses the settings with which `binary` starts. Runs before each stop and each start.
+    /// Chooses the settings with which `binary` starts, and saves them. Runs before each stop and each
+    /// start of the database.
     ///
-    /// `work` is the plan's current order for this host, if any, and `moment` tells whether a stop or a
-    /// start follows. A failure to save the settings fails an update whose result is still open, but not
-    /// a rollback.
+    /// `work` is this host's progress on its part of a plan, if any, and `moment` tells whether a stop or
+    /// a start follows. If the settings cannot be saved, this returns an error only during an update that
+    /// has not reported its result yet. In any other case, such as a rollback, it only logs a warning.
     pub(crate) async fn select(
         &self,
         work: Option<&Work>,
@@ -50,12 +51,13 @@ impl StartSettings {
         Ok(())
     }
 
-    /// Advances the staged edit's phase and, under PM2, passes the edit or its reverse to the process
-    /// manager.
+    /// Does the work of `select`: advances the staged edit's phase and, under PM2, passes the edit or its
+    /// reverse to PM2.
     ///
-    /// The direction is `Forward` if the edit's plan starts its own target binary, and `Back` for any
-    /// other start. Settings are chosen as late as possible, so this does nothing until
-    /// `Direction::is_due` accepts the `moment`.
+    /// The direction is `Forward` (apply the edit) if the plan that staged the edit starts its target
+    /// binary, and `Back` (undo it) for any other start. This does nothing until `Direction::is_due`
+    /// accepts the `moment`. An edit is applied just before the start, or before the stop if the process
+    /// manager may restart the database automatically. It is undone only once no process runs.
     async fn try_select(
         &self,
         work: Option<&Work>,
@@ -72,6 +74,7 @@ impl StartSettings {
         }
         let fence = self.site.control().fence();
         staged.phase = staged.phase.at_restart(direction, fence);
+        // `was_tried` marks any further attempt of this plan as a retry.
         staged.was_tried |= direction == Direction::Forward;
 
         let Source::Ecosystem {
@@ -84,8 +87,10 @@ impl StartSettings {
             // Only PM2 has to be told about the settings.
             return state.persist().await;
         };
-        // The daemon finds the operator's next edit by comparing the ecosystem file with `baseline`, so
-        // the baseline must match the settings that the database starts with.
+        // `earlier` and `current` are what the ecosystem file declared before and after the edit. One of
+        // them is stored as the `baseline`, with which the daemon later compares the file to find the
+        // operator's next edit. The baseline must therefore match the settings that the database starts
+        // with.
         let (edit, baseline) = if direction == Direction::Forward {
             (staged.next.edit.clone(), current)
         } else if staged.phase == EditPhase::Restoring {
@@ -108,7 +113,7 @@ impl StartSettings {
     /// Advances the edit's phase after the restarted database was seen healthy. For example, an edit
     /// becomes permanent once clients can reach the database.
     ///
-    /// The caller repeats this, so a busy or unwritable state file only postpones the change.
+    /// The caller calls this repeatedly, so a locked or unwritable state file only postpones the change.
     pub(crate) async fn settle(&self) {
         let healthy_phase = |staged: &Staged| {
             let fence = self.site.control().fence();
@@ -118,7 +123,8 @@ impl StartSettings {
             let is_at_rest = matches!(staged.phase, EditPhase::Staged | EditPhase::Kept);
             !is_at_rest && healthy_phase(staged) != staged.phase
         };
-        // Most calls change nothing, which the copy in memory shows without taking the lock.
+        // Most calls change nothing. Find that out from the in-memory copy of the state, without the
+        // lock.
         let published = self.state_file.published();
         if !published.is_some_and(|it| it.settings.as_ref().is_some_and(would_change)) {
             return;
@@ -131,9 +137,9 @@ impl StartSettings {
         }
     }
 
-    /// Describes the edit with which `work` starts the database, as a possible cause of a failed start.
-    /// The cluster does not quarantine (block) a release for a failure that an edit may have caused.
-    /// Returns `None` if there is no edit, or if `work` is a rollback that undoes the edit.
+    /// Describes the edit with which `work` starts the database. If that start fails, the edit may be the
+    /// cause, so the cluster does not quarantine (block) the release. Returns `None` if the plan has no
+    /// edit, or if `work` is a rollback that undoes the edit.
     pub(crate) fn changed_settings(&self, work: &Work) -> Option<String> {
         let state = self.state_file.published()?;
         let staged = state
@@ -141,7 +147,8 @@ impl StartSettings {
             .as_ref()
             .filter(|it| it.plan == work.intent.plan)?;
         let is_undone = match staged.next.source {
-            // The daemon never reverts a systemd unit.
+            // An edit of a systemd unit stays in effect in a rollback, because the daemon never reverts a
+            // unit.
             Source::Unit(_) => false,
             Source::Ecosystem { .. } => work.is_rollback() && staged.phase != EditPhase::Kept,
             Source::Unknown | Source::Configuration => work.is_rollback(),

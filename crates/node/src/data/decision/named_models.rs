@@ -1,10 +1,12 @@
-//! Proposes `restart --restore-copy COPY --accept-loss MODEL`, with which an operator returns some
-//! *models* (kinds of data, such as `sql`) to their state in a saved copy of the data directory.
+//! Decides what to restore, and what that loses, for `restart --restore-copy COPY --accept-loss MODEL`.
+//! With this command, an operator returns some *models* (kinds of data, such as `sql`) to their state in
+//! a saved copy of the data directory. The result is a `Proposal`: the restores and their losses.
 //!
 //! `--accept-loss` has two roles here. It selects the models to restore, and it gives the operator's
 //! *consent* to lose their changes since the copy. The special value `other-files` (`OTHER_FILES`)
-//! selects the files of no known model, and also the models that `Layout::in_other_files` groups with
-//! them.
+//! selects the files that belong to no known model. It also selects the models that later database
+//! versions added (`Layout::in_other_files`), because a host that does not know those models treats their
+//! files as other files, and the value must mean the same on every host.
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -21,24 +23,27 @@ use crate::data::evidence::{Facts, Stop};
 
 /// Proposes the restore from `copy`, or refuses one that cannot work.
 pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
-    // A converted copy is the temporary export of a single model, and no saved data directory.
+    // A converted copy is a temporary export of one model for an older binary. It is not a saved data
+    // directory, so an operator cannot restore it.
     if copy.is_converted() || !facts.copies.iter().any(|known| known.id == *copy) {
         return Err(Objection::NoSuchCopy(copy.clone()).into());
     }
     let models = covered_restorable(facts);
     check_names(facts, &models)?;
-    // A `Reading` holds record counts. After the restart, the restored models must match those of the
-    // copy.
+    // `expected` holds the record counts of the copy, which the restored models must match after the
+    // restart. Counting them takes a trial, which `--skip-rehearsal` omits.
     let expected = match facts.task.policy.skip_rehearsal {
         true => None,
         false => Some(ask_to_read_copy(facts, copy, &models)?),
     };
     let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
     let named = explicitly_named(facts, &models);
-    // `missing` is what an earlier, failed attempt at this restart has already lost.
+    // The losses are the named models' changes since the copy, plus the records that an earlier, failed
+    // attempt at this restart has already lost (`missing`).
     let losses = merge(named.iter().map(loss).collect(), facts.situation.missing());
     let start = Start {
-        // The models that are held in memory, and that the binary still had when it ran on the copy.
+        // A restart is presumed to lose the models that exist only in memory. The `survivors` are the
+        // exceptions: the binary still had them in its trial, so it is expected to keep them.
         survivors: expected.as_ref().map(|it| survivors(facts, it)),
         restores: vec![Restore::of_models(copy, models, expected)],
         ..Start::default()
@@ -46,16 +51,17 @@ pub(super) fn propose(facts: &Facts, copy: &CopyId) -> Result<Proposal, Stop> {
     Ok(Proposal { losses, start })
 }
 
-/// Fails if there are no `models` to restore, or if another name in `--accept-loss` is unknown.
+/// Fails if `--accept-loss` selects no model to restore (`models` is empty), or has an unknown name.
 fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
     let mut restorable = facts.layout.restorable.clone();
     restorable.insert(OTHER_FILES.to_owned());
     if models.is_empty() {
         return Err(Objection::NothingToRestore { restorable }.into());
     }
-    // An accepted name that restores nothing is not always a typo. The restart itself may need consent
-    // for what is only in memory, or for the writes that peers replicate while the node is down. The name
-    // of any model in the current or the last verified count is allowed too.
+    // A name that selects nothing to restore is not always a typo. The operator may be accepting a loss
+    // that the restart itself causes: of a model that is only in memory, or of the writes that peers
+    // replicate while the node is down. Any model that the database has now, or had when its data was
+    // last verified, is a known name too.
     for model in facts.task.policy.accept_loss.difference(models) {
         let mut readings = facts.counted().into_iter().chain(&facts.earlier);
         let is_known = model == REPLICATED_WRITES
@@ -69,9 +75,9 @@ fn check_names(facts: &Facts, models: &BTreeSet<String>) -> Result<(), Stop> {
     Ok(())
 }
 
-/// Asks for a trial in which the binary to start runs on a scratch copy of `copy`, and returns its record
-/// counts. Refuses the restore if the binary does not start, or if one of `models` has a file with
-/// content from which the binary reads no record.
+/// Asks for a trial in which the binary to start runs on a scratch copy of `copy`, and returns the record
+/// counts from that trial. Refuses the restore if the binary does not start, or if it leaves a file of
+/// `models` *unread*: the file has content, but the binary reads no record from it.
 fn ask_to_read_copy(
     facts: &Facts,
     copy: &CopyId,
@@ -79,8 +85,8 @@ fn ask_to_read_copy(
 ) -> Result<Reading, Stop> {
     let reading = facts.ask_what_target_reads(&Files::Copy(copy.clone()))?;
     let reading = reading.map_err(does_not_start)?;
-    // A file from which the running database reads no record either is no reason to refuse. If the
-    // database cannot be counted now, its last verified count (`earlier`) shows which files those are.
+    // A file that is already unread in the running database is no reason to refuse. If the database
+    // cannot be counted now, its last verified count (`earlier`) shows which files were unread.
     let current = facts.counted().or(facts.earlier.as_ref());
     let mut losses = current.unwrap_or(&Reading::default()).unread_by(reading);
     losses.retain(|loss| models.contains(&loss.model));
@@ -91,7 +97,7 @@ fn ask_to_read_copy(
     Ok(reading.clone())
 }
 
-/// Returns the models to restore: those that the consent covers and that have files.
+/// Returns the models to restore: those that `--accept-loss` selects and that are stored in files.
 pub(super) fn covered_restorable(facts: &Facts) -> BTreeSet<String> {
     let accepted = facts.task.policy.accepted(&facts.layout.in_other_files);
     let has_files =

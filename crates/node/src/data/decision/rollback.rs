@@ -1,24 +1,27 @@
-//! Proposes a rollback that keeps as much of the current data as the old binary can read. The caller
-//! refuses a proposal with a loss that the operator has not accepted.
+//! Proposes how to start the old binary in a rollback, keeping as much of the current data as it can
+//! read. A `Proposal` lists the files to restore and the resulting losses. The caller refuses it if the
+//! operator has not accepted one of those losses.
 //!
 //! | Term | Meaning |
 //! |---|---|
 //! | Target, writer | The old binary, which is to start, and the binary that wrote the current files |
 //! | Model | A kind of data, such as `sql`. Each has its own files, and can be restored alone |
-//! | `copy` | The target's own files, which were saved before the update |
+//! | `copy` | The copy of the data directory that was saved before the update, as the target left it |
 //! | Trial | A run of binaries on a scratch copy. A `Reading` holds the records that one binary counts |
 //! | Rehearsal | A first run of this decision, with its trials, while the node still serves |
 //! | Conversion | An export of a model in a form that the target reads. It loses nothing |
 //! | Verified | A binary is verified once it has passed the data checks after its start |
-//! | Known to be missing | The records that those checks did not find |
+//! | Known to be missing | The records that a binary lacked when it failed those checks |
 //!
-//! | Case, in order | Restores | Losses |
+//! `propose` takes the first of these cases that applies:
+//!
+//! | Case | What it restores | What is lost |
 //! |---|---|---|
-//! | The files are as the target left them | Nothing | What the running process has not saved |
-//! | `--skip-rehearsal` | The models in `--accept-loss` | Their changes, and what is known to be missing |
-//! | The rehearsal still applies | Its conversions | None |
-//! | The rollback is automatic, the node does not serve, and the host cannot run trials | Nothing | What is known to be missing |
-//! | Otherwise, after a trial | Conversions, then unreadable models from `copy` | Those models' changes, and what `copy` cannot replace |
+//! | The files are as the target left them | Nothing | Records that the running process has not saved |
+//! | The operator passed `--skip-rehearsal` | The models in `--accept-loss`, from `copy` | Their changes since `copy`, and the records known to be missing |
+//! | The node is drained, and the rehearsal's result still applies | Conversions of the models that the target is not known to read | Nothing |
+//! | The rollback is automatic, the node does not serve, and the host cannot run trials | Nothing | The records known to be missing |
+//! | Otherwise, a trial shows which models the target cannot read | A conversion of each such model if possible, or else its files from `copy` | The changes to the models restored from `copy`, unreadable records that `copy` cannot replace, and unsaved records |
 //!
 //! An `ask_` call returns a fact that the host has gathered. If the fact is missing, the call
 //! returns `Stop::Ask`: the host then gathers it, and runs the whole decision again.
@@ -47,11 +50,13 @@ pub(super) fn propose(facts: &Facts) -> Result<Proposal, Stop> {
     if let Some(proposal) = as_rehearsed(facts)? {
         return Ok(proposal);
     }
+    // The node does not serve if an unverified binary has run on its files, or if the database is
+    // stopped.
     let is_out_of_service = facts.situation != Situation::Verified || facts.live == Live::Stopped;
     match evidence::gather(facts) {
         // This host can never run a trial, the rollback is automatic (`recovery`), and the node does not
-        // serve. Starting the old binary destroys nothing, because the files are saved first and the node
-        // is verified afterwards.
+        // serve. Starting the old binary without a trial destroys nothing, because the host copies the
+        // files before the start and checks the data after it.
         Err(Stop::Objection(Objection::NotRehearsed(DataError::Unavailable { .. })))
             if facts.task.policy.recovery && is_out_of_service =>
         {
@@ -73,11 +78,11 @@ fn gets_own_files(facts: &Facts, copy: Option<&CopyId>) -> Result<bool, Stop> {
         // changes before the start, by restoring the files that the target wrote.
         Situation::Fenced { .. } if is_writer => Ok(true),
         // An unverified binary has run, and either clients could reach it (`Exposed`) or the target is
-        // not the writer. Only a comparison with `copy` can show that nothing has changed.
+        // not the writer. The files are then the target's own only if they still equal `copy`.
         Situation::Fenced { .. } | Situation::Exposed { .. } => match copy {
             None => Ok(false),
-            // Even if the files equal the copy now, the running process will save further records in its
-            // own format when it stops. That is harmless only if the process runs the target.
+            // The running process is not the target, and will save further records in its own format when
+            // it stops. Even if the files equal the copy now, they may not at the start.
             Some(_) if !is_writer && facts.counted().is_some_and(saves_at_stop) => Ok(false),
             Some(copy) => Ok(facts.ask_what_changed_since(copy)?.is_empty()),
         },
@@ -106,9 +111,9 @@ fn without_trial(facts: &Facts, copy: Option<&CopyId>) -> Proposal {
 }
 
 /// Reuses the rehearsal's result once the node is drained, so that the node need not wait for the same
-/// trials again. Converts each model that the target could not read in the rehearsal, or that has changed
-/// too much since. Returns `None` if there was no usable rehearsal, or if such a model cannot be
-/// converted.
+/// trials again. Converts each model that the target is not known to read: either the target could not
+/// read it in the rehearsal, or it has changed since so that the rehearsal no longer proves it readable.
+/// Returns `None` if there was no usable rehearsal, or if such a model cannot be converted.
 fn as_rehearsed(facts: &Facts) -> Result<Option<Proposal>, Stop> {
     let Some(models) = evidence::unrehearsed(facts) else {
         return Ok(None);
@@ -131,8 +136,10 @@ fn after_trial(
     copy: Option<&CopyId>,
     evidence: Evidence<'_>,
 ) -> Result<Proposal, Stop> {
+    // The models that the target read completely. `as_rehearsed` relies on them after the drain.
     let readable = evidence.proven_readable();
     let conversions = Conversions::ask_for(facts, &evidence.shortfall.unreadable)?;
+    // A converted model loses nothing, so `remaining` drops its losses from both lists.
     let unsaved = conversions.remaining(evidence.shortfall.unsaved);
     let unreadable = conversions.remaining(evidence.shortfall.unreadable);
     let uncounted = changed_but_uncountable(facts, copy, evidence.target.ok())?;
@@ -147,7 +154,8 @@ fn after_trial(
     }
     let start = Start {
         restores: conversions.proven.into_values().chain(restore).collect(),
-        // The models that are presumed to exist only in memory, but that the target found in its trial.
+        // A restart is presumed to lose the models that exist only in memory. The `survivors` are the
+        // exceptions: the target still had them in its trial, so it is expected to keep them.
         survivors: evidence.target.ok().map(|it| survivors(facts, it)),
         readable,
         findings: evidence.findings,
@@ -182,8 +190,9 @@ fn changed_but_uncountable(
     Ok(losses)
 }
 
-/// Returns the restore of the models that the target cannot read, if there is one, and the losses: the
-/// changes that it discards, and the `unreadable` data that it does not repair.
+/// Returns the restore from `copy` of the models that the target cannot read, or `None` if there is
+/// nothing to restore. Also returns the losses: the changes that the restore discards, and the
+/// `unreadable` records that no restore can make readable.
 ///
 /// `target` is what the target read in its trial, or why it did not start.
 fn restore_unreadable(

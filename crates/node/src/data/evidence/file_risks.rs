@@ -1,9 +1,11 @@
 //! Decides whether an update or a rollback would lose files whose records the host cannot count.
 //!
-//! The host counts the records of the *models* (kinds of data) that it knows. A later release may add
-//! a model or a write-ahead log, and those can be judged only from listings of the files (`OtherFiles`).
-//! An update loses the files that have `collapsed`, and `Rollback::risks` returns what a rollback
-//! loses. The caller needs the operator's consent for either.
+//! The host counts the records of the *models* (kinds of data) that it knows. A later release may add a
+//! model or a write-ahead log, and those can be judged only from listings of the files (`OtherFiles`).
+//! This file has two entry points, and a loss that either finds needs the operator's consent:
+//!
+//! - For an update, `collapsed` returns the files that the new release deletes or empties.
+//! - For a rollback, `Rollback::risks` returns the files whose data the old binary would lose.
 //!
 //! | Term | Meaning |
 //! |---|---|
@@ -34,24 +36,25 @@ use aegis_updates_model::data::{
 
 /// What is known about the files before a rollback or a restore.
 ///
-/// `decision::other_files` fills it in one of two modes:
+/// The caller, `decision::other_files`, judges the files while the database runs, and again once it has
+/// stopped. It fills in this struct differently in the two cases:
 ///
 /// | The database | `now` | Trials |
 /// |---|---|---|
-/// | Is running | Equals `after_writer`: the writer's stop in a trial stands in for the real one | The target runs after the writer |
+/// | Is running | The files after the writer's trial, whose stop stands in for the real one | The target runs on the files that the writer's trial left |
 /// | Is stopped | The files that the target will start on | Each binary runs alone on `now` |
 ///
-/// While the database runs, `now` shows the files after a stop has already emptied the logs. A log can
-/// then be recognized only by its name, and `target_reads_less` is always false. After the real stop,
-/// `Step::check_after_stop` therefore judges the files again in the second mode.
+/// The first case shows less. Its `now` is taken after a stop has already emptied the logs, so a log can
+/// be recognized only by its name, and `target_reads_less` is always false. That is why
+/// `Step::check_after_stop` judges the files again after the real stop.
 pub(crate) struct Rollback<'a> {
     /// The files after the writer has exited.
     pub now: &'a OtherFiles,
     /// The files in the copy: the one that was saved when the target last ran, or the one that the
     /// operator restores.
     pub copy: &'a OtherFiles,
-    /// Listings of what the new release wrote before any client reached it, in its trial or at its
-    /// real start. Content that is in none of them counts as written by clients.
+    /// Listings of what the new release wrote before any client reached it, in its trial or at its real
+    /// start. Content that is in none of these listings counts as written by clients.
     pub baselines: Vec<&'a OtherFiles>,
     /// The files after the writer's trial. `None` if there was no such trial.
     pub after_writer: Option<&'a OtherFiles>,
@@ -65,9 +68,10 @@ pub(crate) struct Rollback<'a> {
     pub target_reads_less: bool,
 }
 
-/// Why a file needs consent. An `Unreadable` or `Mismatched` file is restored from the copy. A restore
-/// replaces a whole entry, so it also reverts every other file in that entry. The host saves the
-/// replaced files first.
+/// Why a rollback loses data in a file, and so needs the operator's consent.
+///
+/// An `Unreadable` or `Mismatched` file is restored from the copy. A restore replaces a whole entry, so
+/// it also reverts every other file in that entry. The host saves the replaced files first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Risk {
     /// The target ignores the file, so its data is unavailable after the rollback. The file stays in
@@ -76,16 +80,17 @@ pub(crate) enum Risk {
     /// The target cannot use the file as it is, so it is restored from the copy. An ignored log is
     /// restored too, because a later update would replay it over newer data.
     Unreadable,
-    /// The file is a log, and the models are restored from the copy. The current log does not match
-    /// those older models, so it is restored with them.
+    /// The file is a log, and some models are restored from the copy. The current log does not match
+    /// those older models, so the log is restored from the copy too.
     Mismatched,
 }
 
 /// What a rollback does to a suspect file. The first case that applies is chosen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Case {
-    /// The new release has renamed a file of the copy, and the target ignores the new name. This case
-    /// is first, because only it also restores the old name. It does not apply to a log.
+    /// The new release has renamed a file of the copy, and the target ignores the new name. This case is
+    /// tested first, because no other case brings back the file under its old name. It does not apply to
+    /// a log.
     Renamed,
     /// Clients have written to the file and the target ignores it. The writer's trial shows that it is
     /// not a log, so it holds a model that the target does not know.
@@ -96,12 +101,13 @@ enum Case {
     /// The file is a log with client writes. The target counts fewer records than the writer, so it has
     /// presumably not applied the log.
     UnappliedLog,
-    /// The file has `collapsed` in the target's trial.
+    /// The target deleted or emptied the file in its trial.
     Destroyed,
-    /// The file is a log with content, now or in the copy, and models are restored.
+    /// The file is a log that has content, now or in the copy, and some models are restored from the
+    /// copy.
     LogOfRestoredModels,
-    /// No trial shows that the target loses the file, and it has no write to replay over a restored
-    /// model.
+    /// None of the above: nothing shows that the target loses the file, or would replay it over a
+    /// restored model.
     Safe,
 }
 
@@ -145,8 +151,9 @@ impl Rollback<'_> {
     /// Returns the files that `risks` must judge: those whose content the copy lacks and, if models are
     /// restored, the logs whose content only the copy has.
     ///
-    /// Content is compared by a summary (`Measure`), because a save can write equal data as different
-    /// bytes. Digits in paths are ignored. These changes therefore go unseen:
+    /// Files are compared by a summary of their content (`Measure`), because a save can write equal data
+    /// as different bytes. Paths that differ only in digits, such as `wal/1` and `wal/2`, count as the
+    /// same file. The summary misses these changes:
     ///
     /// - In JSON: renamed keys, swapped values, and new values of floats or of the outermost object's scalars.
     /// - In other files: a change that keeps the length, the first byte and the sum of the bytes. In a
@@ -159,8 +166,8 @@ impl Rollback<'_> {
     /// expires.
     pub(crate) fn suspects(&self) -> BTreeSet<&str> {
         let mut paths = gained(self.now, &[self.copy]);
-        // A rollback does not affect a common file: either every version reads it, or it belongs to
-        // another user and no version does.
+        // `is_common` marks a file that does not depend on the release: every version reads it, or
+        // another Unix user owns it. A rollback does not affect such a file.
         paths.retain(|path| !self.now[*path].is_common);
         if self.restores_models {
             // The models in the copy are incomplete without the log that was saved with them.
@@ -191,32 +198,34 @@ impl Rollback<'_> {
         risks
     }
 
-    /// Whether restoring `paths` brings back a log with records. The next start replays those over
-    /// every model, and so overwrites newer values in the models that were not restored.
+    /// Whether restoring `paths` from the copy brings back a log that holds records. The next start
+    /// replays that log over every model, and so overwrites newer values in the models that were not
+    /// restored.
     pub(crate) fn revives_log(&self, paths: &[String]) -> bool {
         let comparison = Comparison::of(self);
         let is_restored = |path: &str| paths.iter().any(|it| entry_of(it) == entry_of(path));
         filled(self.copy).any(|(path, _)| is_restored(path) && comparison.is_log(path))
     }
 
-    /// Returns the entries in which no later write can be hidden from the target. The caller computes
-    /// them while the database runs, to avoid repeating both trials after its stop. The result is valid
-    /// only if `risks` is empty.
+    /// Returns the *safe* entries: those in which the target will not ignore anything that clients write
+    /// from now on. The caller computes them while the database runs, to avoid repeating both trials
+    /// after its stop. The result is valid only if `risks` returns nothing.
     ///
-    /// New content is hidden only in an entry that the new release uses and the target does not. An
-    /// entry is therefore safe if the target uses it, or if the new release does not. If either
-    /// binary's trial is missing, no entry is safe.
+    /// New data is lost in this way only in an entry that the new release uses and the target does not.
+    /// An entry is therefore safe if the target uses it, or if the new release does not. An entry that is
+    /// empty after the writer's trial is never safe, and no entry is safe if either binary's trial is
+    /// missing.
     ///
     /// After the stop, the caller skips `risks` if every suspect is in a safe entry and none
     /// `has_wal_name`. That shortens the downtime, and rests on two assumptions:
     ///
     /// - The target treats later content as it treated the content in its trial, so no file becomes
     ///   `Destroyed`.
-    /// - A safe entry holds no log with an unusual name. Such a log is normally empty after the
-    ///   writer's stop, and empty entries are never returned. It is missed if it keeps a header, or
-    ///   shares its entry with other content.
+    /// - A safe entry holds no log whose name `has_wal_name` fails to recognize. The writer's stop
+    ///   normally empties such a log, which leaves its entry empty and so not safe. The assumption fails
+    ///   if the log keeps a header, or shares its entry with other content.
     ///
-    /// If either is wrong, the loss goes unseen, like the changes that `suspects` misses.
+    /// If either assumption is wrong, the loss goes unseen, like the changes that `suspects` misses.
     pub(crate) fn safe_entries(&self) -> BTreeSet<String> {
         let comparison = Comparison::of(self);
         let (Some(used_by_writer), Some(used_by_target)) =
@@ -235,7 +244,8 @@ impl Rollback<'_> {
     /// Returns the entries that the new release was seen to create or open before it served.
     ///
     /// These entries count as used by the new release even if a later trial does not open them. If the
-    /// host could not observe which files were opened, every entry that the copy lacks is returned.
+    /// host could not observe which files were opened, an entry counts as introduced if the copy lacks
+    /// it.
     fn introduced(&self) -> BTreeSet<&str> {
         let old: BTreeSet<&str> = self.copy.keys().map(|path| entry_of(path)).collect();
         let mut introduced = BTreeSet::new();
@@ -259,7 +269,8 @@ struct Comparison<'a> {
     /// The files that have `collapsed` in the target's trial, but not in the writer's. `None` without a
     /// trial of the target.
     destroyed: Option<BTreeSet<String>>,
-    /// The files of the copy that no longer exist, by `family`: their path without digits and extension.
+    /// The files of the copy that no longer exist, grouped by `family`: their path without digits and
+    /// extension. A new file of the same family may be such a file under a new name.
     vanished: BTreeMap<String, Vec<String>>,
     /// The entries that the writer used in its trial. `None` if unknown.
     used_by_writer: Option<BTreeSet<&'a str>>,
@@ -275,7 +286,8 @@ impl<'a> Comparison<'a> {
     fn of(rollback: &'a Rollback<'a>) -> Self {
         let (now, copy) = (rollback.now, rollback.copy);
         let (after_writer, after_target) = (rollback.after_writer, rollback.after_target);
-        // Without the writer's trial, the target is blamed for all that it empties.
+        // A file that the writer's own trial empties is not the target's fault. Without that trial, every
+        // file that the target empties counts against the target.
         let kept_by_writer = after_writer.unwrap_or(now);
         let mut vanished = BTreeMap::<_, Vec<_>>::new();
         for (path, _) in filled(copy).filter(|(path, _)| !now.contains_key(*path)) {
@@ -321,7 +333,8 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    /// Whether a restart empties the file, or it is named like a log and may be the database's.
+    /// Whether the file is treated as a write-ahead log: either a restart empties it, or it is named like
+    /// a log and one of the binaries may use it.
     fn is_log(&self, path: &str) -> bool {
         let is_consumed = self.consumed.as_ref().is_some_and(|it| it.contains(path));
         // If neither binary uses the entry, the file is an operator's and not a log, whatever its name.

@@ -1,12 +1,14 @@
 //! Compares the row counts of this node's SQL tables with those of its peers.
 //!
 //! A *reading* counts the rows on all nodes once. A table's *gap* is this node's rows minus a peer's, and
-//! the table is *level* if it has no gap. A write in flight also causes a gap, so the caller builds a
-//! `Comparison` from one reading, and then confirms it with later ones.
+//! the table is *level* if it has no gap. A write that is still being replicated also causes a gap, so
+//! the caller builds a `Comparison` from one reading, and then counts the differing tables again
+//! (`confirm`). A gap is *steady* if every reading found the same one.
 //!
-//! Aegis never replicates some writes, so a gap alone is no loss, and a plan's summary and the `doctor`
-//! command only report it. A gap is evidence of a loss only in a table that was level before an outage.
-//! Row counts do not show a missed `UPDATE` at all.
+//! Aegis never replicates some writes, so a gap alone does not prove a loss. A plan's summary and the
+//! `doctor` command report such a gap only as information. A gap is evidence that this node missed writes
+//! while it was down only if the table was level before that outage. Row counts do not show a missed
+//! `UPDATE` at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,11 +27,15 @@ pub struct RowGaps(BTreeMap<String, BTreeMap<String, i64>>);
 /// Why a table is not known to be equal on two nodes. A number is this node's rows minus the peer's.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Difference {
+    /// Both nodes have the table, with different numbers of rows.
     Rows(i64),
+    /// Only the peer has the table.
     MissingHere(i64),
+    /// Only this node has the table.
     MissingThere(i64),
     /// Every reading found a gap, but not the same one. The number is the latest gap.
     Unsettled(i64),
+    /// One of the nodes could not count the table.
     Uncounted(DataError),
 }
 
@@ -74,8 +80,8 @@ impl Difference {
 pub struct Comparison(BTreeMap<String, Result<BTreeMap<String, Difference>, DataError>>);
 
 impl Comparison {
-    /// Compares the tables of one reading. A gap is left out if `known`, the gaps of an earlier
-    /// comparison, has the same one.
+    /// Compares the tables of one reading. `known` holds the gaps of an earlier comparison. A gap that is
+    /// unchanged since then is left out, so the result has only the new differences.
     pub fn between(
         local: &Result<Tables, DataError>,
         peers: impl IntoIterator<Item = (String, Result<Tables, DataError>)>,
@@ -106,8 +112,9 @@ impl Comparison {
         counted.map(|(table, _)| table.clone()).collect()
     }
 
-    /// Drops the differences that the `later` reading no longer found, and updates the others. A table
-    /// that could not be counted is kept, because the later reading leaves it out.
+    /// Updates this comparison with `later`, which was built from a new reading of `tables_to_confirm`. A
+    /// difference that `later` no longer has was a write in flight, and is dropped. An `Uncounted` table
+    /// is kept, because the new reading did not include it.
     pub fn confirm(&mut self, later: &Self) {
         for (peer, later) in &later.0 {
             let Some(Ok(tables)) = self.0.get_mut(peer) else {
@@ -139,9 +146,9 @@ impl Comparison {
         self.findings().iter().all(RowFinding::is_gap)
     }
 
-    /// Returns the gaps that suggest missed writes: those that this node has to every peer, in tables
-    /// that were level in the earlier comparison `known`. A peer is left out unless it was compared both
-    /// then and now.
+    /// Returns the gaps that suggest that this node has missed writes. `known` holds the gaps of an
+    /// earlier comparison. A gap is returned if its table was level then, and if this node now has the
+    /// gap to every peer. Only the peers that were compared both times are considered.
     pub fn gaps_in_level_tables(&self, known: &RowGaps) -> TableGaps {
         let present = self.gaps();
         let by_peer = present.0.iter().filter_map(|(peer, gaps)| {
@@ -189,7 +196,8 @@ fn shared_gaps(by_peer: &[BTreeMap<String, i64>]) -> TableGaps {
     TableGaps(tables.filter_map(shared).collect())
 }
 
-/// Returns the smaller of two gaps in the same direction, and otherwise zero.
+/// Returns the part that two gaps share: the one closer to zero if both have the same sign, and otherwise
+/// zero.
 pub(super) fn overlap(first: i64, second: i64) -> i64 {
     second.clamp(first.min(0), first.max(0))
 }
@@ -204,6 +212,7 @@ pub struct RowFinding {
 }
 
 impl RowFinding {
+    /// Whether this is a steady gap, as opposed to a table that kept changing or could not be counted.
     pub const fn is_gap(&self) -> bool {
         self.difference.gap().is_some()
     }

@@ -4,11 +4,13 @@
 //! - A *model* is a kind of data, such as SQL. A `Reading` has the record counts of each model.
 //! - A *copy* is a saved copy of the data directory. A *trial* runs binaries in a sandbox, on a scratch
 //!   copy.
-//! - A *run* is the lifetime of one database process. A *save* is that process writing its data to its
-//!   files.
+//! - A *run* is the lifetime of one database process. The process holds its data in memory, and *saves*
+//!   it to its files periodically and when it stops.
 //! - The *export* is a file that carries the secrets and some settings across a restart, because the
 //!   database holds them only in memory.
 //! - The *fence* is the set of firewall rules that shuts clients out during a restart.
+//! - *Peers* are the nodes that replicate their writes to this node. While its database is down, the host
+//!   stores those writes, and replays them later.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -35,11 +37,11 @@ pub enum Process {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sampling {
     Once,
-    /// Lets requests in flight finish. Unless clients are shut out, it also counts twice and fills in
-    /// `Reading::changing`.
+    /// Lets requests in flight finish, and then counts. If clients can reach the database, it counts
+    /// twice and fills in `Reading::changing`.
     Settled,
-    /// Waits until the database has had a complete regular save. Counts several times meanwhile, to
-    /// fill in `Reading::changing`.
+    /// Waits until the database has completed one of its periodic saves. Counts several times meanwhile,
+    /// to fill in `Reading::changing`.
     AfterSave,
 }
 
@@ -49,10 +51,11 @@ pub enum Sampling {
 pub trait DataHost {
     fn unix_ms(&self) -> u64;
 
-    /// Reads `Records`, the state that the data checks keep on this host.
+    /// Reads `Records`, the progress and results that the data checks store on this host. They are
+    /// not the records in the database.
     async fn load(&mut self) -> Result<Records, DataError>;
 
-    /// Replaces that state atomically and durably.
+    /// Replaces the stored `Records` atomically and durably.
     async fn store(&mut self, records: &Records) -> Result<(), DataError>;
 
     /// Finds the database's process, which the following calls then refer to.
@@ -61,14 +64,15 @@ pub trait DataHost {
     /// Describes how the database that `observe_process` last found stores its models.
     fn layout(&self) -> Layout;
 
-    /// Whether the database can count its data, or `None` if it does not respond.
+    /// Whether the running database lets the host count its records, or `None` if it does not respond.
     async fn is_countable(&mut self) -> Option<bool>;
 
     /// Counts the live database.
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, DataError>;
 
-    /// Returns what the files reveal about secrets in the memory of the process that `observe_process`
-    /// last found.
+    /// Returns the current run, and when Aegis last wrote its file of secrets, with or without secrets in
+    /// it. Aegis writes that file at each change, so the time shows whether this run holds secrets,
+    /// without a login to the database.
     async fn memory(&mut self) -> Result<MemoryState, DataError>;
 
     /// Identifies the process that `observe_process` last found.
@@ -78,23 +82,26 @@ pub trait DataHost {
     /// show when it saved, it is assumed to have saved when it was asked to stop.
     async fn has_saved_since(&mut self, unix_ms: u64) -> bool;
 
-    /// Examines the files that an exited run wrote during this period. Returns for which models those
-    /// files are valid or cut off, and for which the next run has replaced them since.
+    /// Examines the data files after a run has exited. A file that was written during `unix_ms` belongs
+    /// to that run, and a later one to the next run. Returns the models for which the exited run left a
+    /// valid file, those for which it left an empty or cut-off file, and those whose files the next run
+    /// has already replaced.
     async fn exit_files(&mut self, unix_ms: Range<u64>) -> Result<ExitFiles, DataError>;
 
-    /// Whether the last run that ended has crashed, according to the ledger's record of runs.
-    /// `None` until that record has caught up with what `observe_process` last found.
+    /// Whether the last run that ended has crashed. The host's ledger tracks the runs separately and can
+    /// lag behind, so this returns `None` until the ledger agrees with what `observe_process` last found.
     fn has_crashed(&self) -> Option<bool>;
 
     /// Whether the running database holds any secrets.
     async fn has_secrets(&mut self) -> Result<bool, DataError>;
 
-    /// Writes the export from the running database, atomically and durably.
+    /// Exports from the running database. `mode` selects whether to replace the export file, to add to
+    /// it, or only to find out what could be exported. The file is written atomically and durably.
     async fn export(&mut self, mode: ExportMode) -> Result<Exported, DataError>;
 
-    /// Imports these `parts` of the export (secrets, settings or both), as far as the running database
-    /// lacks them. Returns the parts that the database now has, which are fewer if the export is damaged
-    /// or the database refuses the settings.
+    /// Imports `parts` of the export (secrets, settings or both), skipping what the running database
+    /// already has. Returns the parts that the database now has. A part is missing from the result if the
+    /// export is damaged, or if the database refuses the settings.
     async fn import(&mut self, parts: Export) -> Result<Export, DataError>;
 
     async fn delete_export(&mut self) -> Result<(), DataError>;
@@ -103,7 +110,8 @@ pub trait DataHost {
     /// that the checks do not cover.
     async fn unprotected(&mut self) -> Vec<Finding>;
 
-    /// Whether a drain is known to move the node's clients to a node that lacks their data.
+    /// Whether a load balancer is known to send this node's clients, during a drain, to another node that
+    /// lacks their data.
     async fn moves_clients(&mut self) -> bool {
         false
     }
@@ -116,27 +124,29 @@ pub trait DataHost {
         Ok(None)
     }
 
-    /// Fails if peers replicate to this node and the host could not store their writes.
+    /// Fails if the node has peers and the host would be unable to store their writes during a restart.
     async fn check_write_store(&mut self) -> Result<(), DataError>;
 
-    /// Fails if the daemon is known to be unable to reach the database behind a fence.
+    /// Tests the fence before a restart. Fails if the fence is known to shut out the daemon too, which
+    /// could then not count the data.
     async fn try_fence(&mut self) -> Result<(), DataError>;
 
-    /// Starts to store replicated writes and, if the host can, to refuse clients. Fails only if
-    /// replicated writes would be missed.
+    /// Starts to store the peers' writes and, if the host can, puts up the fence. Fails only if the
+    /// peers' writes would be missed. A host that cannot put up the fence continues without it.
     async fn shut_out_clients(&mut self) -> Result<(), DataError>;
 
-    /// Whether the restart has failed, and no further attempt is in progress.
+    /// Whether the current restart of the database has failed, and no retry or rollback is in progress.
     fn has_given_up(&self) -> bool;
 
     /// Returns the current fence, or `None` if clients can reach the database.
     fn fence(&mut self) -> Option<Fence>;
 
+    /// Runs `trial` for the restart that `task` describes, and returns what each of its binaries counted.
     async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, DataError>;
 
     /// Converts one model into a form that an older binary reads, and stores the result as a new copy.
-    /// The records come from the live database or, if `source` is set, from the database that this trial
-    /// starts. Returns the counts of the converted records.
+    /// The records are read from the live database or, if `source` is set, from a database that runs in
+    /// the trial `source`. Returns the counts of the converted records.
     async fn convert(
         &mut self,
         task: &DataTask,
@@ -150,15 +160,16 @@ pub trait DataHost {
     /// Fails unless this many further copies of the data fit.
     async fn check_room(&mut self, copies: u64) -> Result<(), DataError>;
 
-    /// Makes a copy of the stopped database's files, unless a copy with this ID exists.
+    /// Makes a copy of the stopped database's files, unless a copy with this ID exists. This is the
+    /// host's operation, and not the database's own save.
     async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), DataError>;
 
     /// Returns the models whose live files differ from the copy's. The files that belong to no known
     /// model count as the model `OTHER_FILES`.
     async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, DataError>;
 
-    /// Lists the files that belong to no known model. The list is empty for a database whose files the
-    /// checks do not examine.
+    /// Lists the files that belong to no known model, in the data directory or in a copy, as `files`
+    /// selects. The list is empty for a database whose files the checks do not examine.
     async fn other_files(&mut self, files: &Files) -> Result<OtherFiles, DataError>;
 
     /// Whether this copy may be restored. A database with its own consensus log, such as etcd, must not

@@ -5,19 +5,19 @@
 //! ```text
 //! rehearse -> protect -> (stop) -> before_start -> (start) -> verify
 //!                ^                                    |         |
-//!                +-- retry, replacement or rollback --+---------+
+//!                +----- retry, or another binary -----+---------+
 //! ```
 //!
 //! | Step | Runs | What it does |
 //! |---|---|---|
 //! | `rehearse` | While the node serves | Tries the binary on a scratch copy, to find a loss early |
 //! | `protect` | Before the stop | Shuts clients out, counts the data, and decides what to copy and restore |
-//! | `before_start` | While the database is down | Copies and restores those files |
+//! | `before_start` | While the database is down | Saves a copy of the data directory, and restores the files that `protect` chose |
 //! | `verify` | After the start | Counts the data again, and compares the two counts |
 //! | `follow_up` | Between restarts | Checks what a crash or another unplanned exit has lost |
 //!
-//! The steps keep their progress in `Records`, and store it before each change to the database's files.
-//! Any step can therefore be repeated after a crash of the daemon.
+//! The steps keep their progress in `Records`, the durable state of the data checks, and store it before
+//! each change to the database's files. Any step can therefore be repeated after a crash of the daemon.
 
 mod carry;
 mod comparison;

@@ -5,8 +5,9 @@
 //! listener, which stores their writes and *replays* them once the database is back. And they shut
 //! clients out (the *fence*), so that the data can be compared before and after the restart.
 //!
-//! The listener's main loop calls `next_mode` with the daemon's `Order` and the current `Facts`. A plain
-//! restart passes through `Standby`, `Closing`, `Fenced`, `Standby` and `Off`.
+//! The listener's main loop calls `next_mode` with the daemon's `Order` and the current `Facts`. In an
+//! ordinary restart, the listener waits in `Standby`, shuts clients out in `Closing` and `Fenced`,
+//! returns to `Standby` after the replay, and exits in `Off` when the plan ends.
 
 use aegis_updates_model::data::CLIENT_WAIT;
 use serde::{Deserialize, Serialize};
@@ -15,16 +16,18 @@ use serde::{Deserialize, Serialize};
 /// crashed. It then sets the stored writes aside for an operator, and exits.
 const ABANDON_AFTER_MS: u64 = 600_000;
 
-/// Who reaches the database.
+/// The firewall rules in force, which determine who reaches the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     /// There are no rules, and the listener exits.
     Off,
-    /// There are no rules, but the listener stays and keeps its stored writes.
+    /// There are no rules, while the host tries a start without them (`Terms::Nobody`). The listener
+    /// keeps running, and keeps its stored writes.
     Aside,
-    /// Peers reach the listener only while the database's port is closed.
+    /// Clients and peers reach the database. If its port is closed, as after a crash, peers reach the
+    /// listener instead.
     Standby,
-    /// Peers always reach the listener, which stores their writes.
+    /// Peers always reach the listener, which stores their writes. Clients reach the database.
     Diverting,
     /// Like `Diverting`, and clients cannot open a connection. Their running requests may finish.
     Closing,
@@ -68,8 +71,8 @@ pub enum Terms {
 /// What the listener observes.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Facts {
-    /// The daemon can reach the database while clients are shut out. Otherwise it could never verify the
-    /// data, and the fence would not end.
+    /// The daemon can reach the database while clients are shut out. If it cannot, the listener lets
+    /// clients in, because the daemon could never verify the data and end the fence.
     pub can_fence: bool,
     /// The clients' requests from before this restart have finished or have been cut off.
     pub have_requests_ended: bool,
@@ -79,8 +82,8 @@ pub struct Facts {
     pub is_database_up: bool,
     /// How long the replay has been failing although the database's port is open.
     pub stalled_ms: u64,
-    /// For how long the listener has had the order `Leave`, not counting any time in which it was still
-    /// finishing a restart.
+    /// How long the listener has been trying to replay under the order `Leave`. Time that it spent
+    /// finishing a restart does not count.
     pub dismissed_ms: u64,
 }
 
@@ -114,11 +117,11 @@ const fn during_restart(mode: Mode, terms: &Terms, facts: Facts) -> Mode {
 }
 
 /// Returns the next mode after a restart or a crash. The peers stay diverted until the database is up and
-/// has received every stored write.
+/// has received every stored write, or until the listener gives up (`ABANDON_AFTER_MS`).
 const fn during_replay(mode: Mode, facts: Facts) -> Mode {
     let is_replayed = facts.is_database_up && !facts.has_writes;
-    // Clients stay out until the database has the stored writes, unless the replay has been stuck for as
-    // long as a client waits.
+    // Clients stay out until the database has the stored writes. They are let in earlier if the replay
+    // has been stuck for `CLIENT_WAIT`, the longest time for which a client's request is held.
     let keeps_clients_out = facts.can_fence && facts.stalled_ms < CLIENT_WAIT.0;
     match mode {
         _ if is_replayed => Mode::Standby,

@@ -2,17 +2,19 @@
 //! `Check::compare` then judges the database's actual record counts against both.
 //!
 //! Records are counted by *model* (a kind of data). A model that was restored from a *copy* of the data
-//! directory should hold what that copy held. Any other model should hold what the *origin* did: the
-//! last verified binary, before its stop. A restart can have several *attempts*, such as an update and
-//! its rollback.
+//! directory should hold what that copy held. Any other model should hold what it held at the *origin*,
+//! the last verified state before the restart. The origin consists of the binary that ran then, its
+//! record counts, and normally a copy of its files. A restart can have several *attempts*, such as an
+//! update and its rollback.
 //!
-//! A *fence* is an unbroken period in which clients are shut out. Each expected count has a `Basis`:
+//! A *fence* is an unbroken period in which clients are shut out. Each expected count has a `Basis`,
+//! which determines what it means if the restarted database has fewer records:
 //!
-//! | Basis | Since the count | A lower count |
+//! | Basis | Since the expected count was taken | Fewer records |
 //! |---|---|---|
-//! | `Exact` | Clients were shut out throughout | Is a loss |
-//! | `Drained` | The node was out of rotation, but reachable | May be a direct client's deletion |
-//! | `Old` | The node has served | Means nothing |
+//! | `Exact` | Clients were shut out throughout | Are a loss |
+//! | `Drained` | The node was out of rotation, but reachable | May have been deleted by a client that bypassed the load balancer |
+//! | `Old` | The node has served | Prove nothing, because clients may have deleted them |
 
 use std::collections::BTreeSet;
 
@@ -25,11 +27,14 @@ use crate::data::procedure::host::DataHost;
 use crate::data::records::Restart;
 
 impl<H: DataHost> Check<'_, H> {
-    /// Returns what the database should hold, in parts that each cover some models.
+    /// Returns what the database should hold, in *parts*. Each part (`Expected`) has the counts of a
+    /// group of models, their basis, and the copy and the binary that should reproduce those counts
+    /// (`source`). Its `control`, the result of running that binary on that copy, is still `None` here.
     ///
-    /// `before` is the origin's count, if there is one. `is_live_count` is false if the restarted
-    /// process could not be counted, so that its files were counted instead. Call this only after
-    /// counting the restarted database, because it checks that the fence has lasted until now.
+    /// `before` is the origin's count with the fence in which it was taken, if there is such a count.
+    /// `is_live_count` is false if the restarted process could not be counted, so that its files were
+    /// counted instead. Call this only after counting the restarted database: `Exact` requires that the
+    /// fence lasted through that count, and this function reads the current fence.
     pub(super) fn expected(
         &mut self,
         before: Option<&Counted>,
@@ -38,8 +43,9 @@ impl<H: DataHost> Check<'_, H> {
         let fence = self.host.fence();
         let mut parts = self.expected_of_restores(fence.as_ref());
         parts.extend(self.expected_of_origin(before, fence.as_ref()));
-        // The host imports the exported secrets into the live process's memory. A count of the files
-        // cannot see them, so it is not expected to have the models that exist only in memory.
+        // The host exports the secrets before a restart, and imports them into the new process's memory.
+        // If only the files were counted, that count cannot include them, so do not expect the models
+        // that exist only in memory.
         if !is_live_count && self.records.carry().export().secrets > 0 {
             let in_memory = self.host.layout().in_memory;
             for part in &mut parts {
@@ -49,7 +55,8 @@ impl<H: DataHost> Check<'_, H> {
         parts
     }
 
-    /// Returns a part for each restore of single models whose copy was counted before the start.
+    /// Returns one part for each restore that replaced selected models, with the counts of the copy that
+    /// it restored. A restore whose copy was never counted gets no part.
     fn expected_of_restores(&self, fence: Option<&Fence>) -> Vec<Expected> {
         let mut parts = Vec::new();
         // If several attempts have restored a model, only the newest restore counts.
@@ -73,13 +80,14 @@ impl<H: DataHost> Check<'_, H> {
         parts
     }
 
-    /// Returns the parts for the models that were not restored.
+    /// Returns the parts for the models that were not restored. If the origin was not counted, they hold
+    /// the last earlier count, with the basis `Old`.
     fn expected_of_origin(&self, before: Option<&Counted>, fence: Option<&Fence>) -> Vec<Expected> {
         let restart = self.restart;
         let origin = restart.origin();
-        // A client's request that was still running at the origin's count may have deleted records
-        // afterwards. The origin's copy would show that, but an irreversible update makes none, so its
-        // basis is `Drained`.
+        // A client's request that was still running when the origin was counted may have deleted records
+        // afterwards. Normally, counting the origin's copy tells such a deletion from a loss. An
+        // irreversible update makes no copy, so the count gets the weaker basis `Drained`.
         let lacks_copy = restart.task().is_irreversible && origin.copy.is_none();
         let (reading, basis) = match (before, self.records.last_reading()) {
             (Some((reading, _)), _) if reading.has_running_request && lacks_copy => {
@@ -135,12 +143,13 @@ impl<H: DataHost> Check<'_, H> {
         if layout.storage == Storage::Memory {
             models.extend(layout.restorable);
         }
-        // The *survivors* are the models in memory that this binary still had after a trial restart on
-        // a copy. It is expected to keep them in the real restart too.
+        // A model that is presumed to be only in memory may still be there after a trial restart of this
+        // binary on a copy. The real restart must keep these `survivors` too, so their loss is not
+        // excused.
         if let Some(survivors) = self.records.survivors(self.binary) {
             models.retain(|model| !survivors.contains(model));
         }
-        // The origin failed to write its `unsaved` models to their files.
+        // `unsaved` lists the models that the origin's process failed to write to their files.
         if let Some((reading, _)) = before {
             models.extend(reading.unsaved.iter().cloned());
         }
@@ -154,9 +163,9 @@ impl<H: DataHost> Check<'_, H> {
         let mut accepted = restart
             .policy_for(self.binary)
             .accepted(&layout.in_other_files);
-        // The files of no known model may include a write-ahead log. If the operator agreed to discard
-        // them, any model may lose records, because the earlier counts included the records in that
-        // log.
+        // `OTHER_FILES`, the files of no known model, may include a write-ahead log, whose records the
+        // earlier counts included. If the operator accepted the loss of those files and a restore has
+        // replaced them, any model may therefore have fewer records.
         if accepted.contains(OTHER_FILES) && may_discard_log(restart) {
             accepted.extend(layout.restorable);
         }
@@ -186,9 +195,9 @@ fn restored_models(restart: &Restart) -> BTreeSet<String> {
     lists.flatten().cloned().collect()
 }
 
-/// Whether a restore may have discarded a write-ahead log: it replaced files of no known model, whose
-/// names it lists with `PATH_PREFIX`. A restore from the origin's own copy does not count, because it
-/// discards nothing that the origin counted.
+/// Whether a restore may have discarded a write-ahead log, because it replaced files of no known model. A
+/// restore lists such files among its `models`, as paths that begin with `PATH_PREFIX`. A restore from
+/// the origin's own copy is ignored, because it discards nothing that the origin counted.
 fn may_discard_log(restart: &Restart) -> bool {
     let own_copy = restart.origin().copy.as_ref().map(|(copy, _)| copy);
     restart.restores().iter().any(|restore| {
